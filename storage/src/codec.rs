@@ -59,6 +59,17 @@ impl Writer {
         self
     }
 
+    /// `kind u8 | length u16 | id`, in a key.
+    pub(crate) fn channel(
+        self,
+        keyspace: &'static str,
+        channel: &ChannelId,
+    ) -> Result<Self, StorageError> {
+        let bytes = name_bytes(keyspace, &channel.id)?;
+        let size = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
+        Ok(self.u8(channel.kind).u16(size).bytes(bytes))
+    }
+
     /// Length and text, in a value.
     pub(crate) fn text(mut self, text: &str) -> Self {
         let mut rest = text.len();
@@ -111,9 +122,7 @@ pub(crate) fn channel_prefix(
     slot: SlotId,
     channel: &ChannelId,
 ) -> Result<Writer, StorageError> {
-    let bytes = name_bytes(keyspace, &channel.id)?;
-    let size = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
-    Ok(Writer::with_capacity(bytes.len() + 32).slot(slot).u8(channel.kind).u16(size).bytes(bytes))
+    Writer::with_capacity(channel.id.len() + 32).slot(slot).channel(keyspace, channel)
 }
 
 /// Picks all of a key or value apart. What is too short, goes on after its end, or is of a version

@@ -12,9 +12,11 @@ use crate::{
     synced::{self, Commits},
 };
 
-/// Threads of fjall. One alone deadlocks: it both reads and fills its bounded channel. Of two the first only flushes, and
-/// hands itself every compaction again and again while the second is busy.
-pub(crate) const WORKER_COUNT: usize = 3;
+/// Threads of fjall. One alone deadlocks: it both reads and fills its bounded channel. Of several the first only flushes,
+/// and hands itself every compaction again and again while all others are busy: so there are more of them than compactions
+/// that run at once. The state has one for each level of its large keyspaces.
+pub(crate) const LOG_WORKER_COUNT: usize = 3;
+pub(crate) const STATE_WORKER_COUNT: usize = 8;
 /// How often it is looked whether tables are written.
 const FLUSH_LOOK: Duration = Duration::from_millis(1);
 

@@ -6,6 +6,7 @@ pub(crate) mod hash;
 mod install;
 mod lane;
 mod lookups;
+mod pending;
 pub(crate) mod read;
 mod readers;
 mod replacement;

@@ -7,7 +7,7 @@ use jindou_core::{
     message::{Message, flag},
     notice::{NoticeHead, NoticeRow},
     position::CommandPosition,
-    row::{Conversation, Dated, DedupeRecord, Device, Row, Times},
+    row::{Conversation, Dated, DedupeRecord, Device, Read, Row, Sought, SummaryQuery, Times},
     stream::{EventDigest, Head, Lane, LaneStatus, Source, StreamKey, StreamPart},
 };
 use proptest::{collection::vec, option, prelude::*, sample::select};
@@ -167,6 +167,42 @@ pub(crate) fn any_row() -> impl Strategy<Value = Row> {
         1 => any::<[u64; 4]>().prop_map(|[first, next, total, gone]| {
             Row::NoticeHead(NoticeHead { first, next, total, gone })
         }),
+    ]
+}
+
+fn any_sought() -> impl Strategy<Value = Sought> {
+    let number = || any_number().prop_filter("empty", |number| !number.is_empty());
+    prop_oneof![
+        (0u64..25).prop_map(Sought::Seq),
+        any::<i64>().prop_map(Sought::Id),
+        number().prop_map(Sought::Newest),
+        number().prop_map(Sought::Oldest),
+    ]
+}
+
+pub(crate) fn any_read() -> impl Strategy<Value = Read> {
+    let count = || prop_oneof![Just(usize::MAX), 0usize..5];
+    let query = (any_channel(), 0u64..20, count()).prop_map(|(channel, after, count_max)| {
+        SummaryQuery { channel, after, count_max, read_to: 0 }
+    });
+    prop_oneof![
+        any_channel().prop_map(Read::Channel),
+        any_name().prop_map(Read::User),
+        vec(any_name(), 0..4).prop_map(Read::Users),
+        (any_channel(), 0u64..20, 0u64..25, count(), any::<bool>()).prop_map(
+            |(channel, first, last, count_max, from_start)| Read::Messages {
+                channel,
+                first,
+                last,
+                count_max,
+                from_start,
+            }
+        ),
+        (any_name(), vec(query, 0..4)).prop_map(|(uid, items)| Read::Summaries { uid, items }),
+        (any_channel(), vec(any_sought(), 0..4))
+            .prop_map(|(channel, sought)| Read::Find { channel, sought }),
+        any_stream().prop_map(Read::Stream),
+        vec(any_stream(), 0..3).prop_map(Read::Streams),
     ]
 }
 

@@ -36,7 +36,16 @@ pub(crate) fn prefix(slot: SlotId, channel: &ChannelId) -> Result<Vec<u8>, Stora
 }
 
 pub(crate) fn key(slot: SlotId, channel: &ChannelId, seq: u64) -> Result<Vec<u8>, StorageError> {
-    Ok(channel_prefix(NAME, slot, channel)?.u64(seq).done())
+    Ok(write_key(Writer::with_capacity(channel.id.len() + 13), slot, channel, seq)?.done())
+}
+
+pub(crate) fn write_key(
+    out: Writer,
+    slot: SlotId,
+    channel: &ChannelId,
+    seq: u64,
+) -> Result<Writer, StorageError> {
+    Ok(out.slot(slot).channel(NAME, channel)?.u64(seq))
 }
 
 pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, ChannelId, u64), StorageError> {
@@ -50,15 +59,19 @@ pub(crate) fn seq_of(key: &[u8]) -> Result<u64, StorageError> {
         .ok_or_else(|| StorageError::corrupt(NAME, "key"))
 }
 
+/// Room for the key and the value of a message.
+pub(crate) fn row_size(message: &Message) -> usize {
+    let Message { channel, from, client_msg_no, topic, stream_no, payload, .. } = message;
+    let texts = [&channel.id, from, client_msg_no, topic, stream_no];
+    56 + texts.iter().map(|text| text.len()).sum::<usize>() + payload.len()
+}
+
 pub(crate) fn encode(message: &Message) -> Vec<u8> {
-    let size = 40
-        + message.from.len()
-        + message.client_msg_no.len()
-        + message.topic.len()
-        + message.stream_no.len()
-        + message.payload.len();
-    Writer::with_capacity(size)
-        .u8(VERSION)
+    write(Writer::with_capacity(row_size(message)), message).done()
+}
+
+pub(crate) fn write(out: Writer, message: &Message) -> Writer {
+    out.u8(VERSION)
         .i64(message.id)
         .i64(message.timestamp)
         .u8(message.flags)
@@ -69,7 +82,6 @@ pub(crate) fn encode(message: &Message) -> Vec<u8> {
         .text(&message.topic)
         .text(&message.stream_no)
         .bytes(&message.payload)
-        .done()
 }
 
 pub(crate) fn decode(

@@ -35,7 +35,7 @@ use super::{
     recover, wal,
 };
 use crate::{
-    database::{self, WORKER_COUNT},
+    database::{self, LOG_WORKER_COUNT},
     error::{OpenError, StorageError, read_error},
     journal::Unsynced,
     keyspace::{
@@ -120,7 +120,7 @@ impl LogStore {
         let gives_up = synced::read(&options.path)? == Synced::NOTHING;
         let (database, commits) = database::open(&options.path, Unsynced::Last, || {
             Database::builder(&options.path)
-                .worker_threads(WORKER_COUNT)
+                .worker_threads(LOG_WORKER_COUNT)
                 .cache_size(options.cache_size)
                 .max_cached_files(Some(options.open_count_max))
                 .max_journaling_size(JOURNAL_SIZE_MAX)

@@ -19,8 +19,9 @@ use jindou_core::{
 
 use super::{
     OnSynced, StateStorage,
+    pending::Handed,
     request::{Install, Query, Request},
-    writer::{Inbox, Writer, stand_back},
+    writer::{GATHER_SIZE_MAX, Inbox, Writer, stand_back},
 };
 use crate::{
     completion::{CompletionSender, Done},
@@ -48,7 +49,8 @@ pub struct StateOptions {
     pub new_hints_max: usize,
     /// How long what was persisted may wait for its fsync. Default 5 s.
     pub sync_interval: Duration,
-    /// How many bytes may wait for their fsync. Default 16 MiB.
+    /// How many bytes may wait for their fsync. Default 6 MiB: the log is purged then, before half of a write-ahead log
+    /// has to be written a second time.
     pub sync_size_max: u64,
     /// When nothing was written for so long, memtables of 1 MiB and more are flushed, too. Default
     /// 10 s.
@@ -68,15 +70,12 @@ impl StateOptions {
             memtable_size_max: 32 << 20,
             new_hints_max: 128 << 10,
             sync_interval: Duration::from_secs(5),
-            sync_size_max: 16 << 20,
+            sync_size_max: 6 << 20,
             rest: Duration::from_secs(10),
             on_idle: OnIdle::default(),
         }
     }
 }
-
-/// With so many bytes waiting rows are committed at once.
-const GATHER_SIZE_MAX: usize = 1 << 20;
 
 /// The state lane: see [`StateStorage`].
 pub struct StateLane {
@@ -154,8 +153,12 @@ impl Drop for StateLane {
 impl StateStorage for StateLane {
     fn persist(&self, persist: Persist, from: &CompletionSender) {
         let size = Outbox::persist_size(&persist);
+        let rows = match Handed::new(persist) {
+            Ok(rows) => rows,
+            Err(e) => return self.send(Request::Fail(e)),
+        };
         let before = self.queue_size.fetch_add(size, Ordering::Relaxed);
-        self.send(Request::Persist { persist, size, from: from.clone() });
+        self.send(Request::Persist { rows, size, from: from.clone() });
         if before < GATHER_SIZE_MAX && before + size >= GATHER_SIZE_MAX {
             self.hurry();
         }

@@ -201,7 +201,8 @@ mod tests {
     use super::*;
     use crate::state::{
         StateOptions,
-        store::{Pending, StateStore},
+        pending::{Handed, Pending},
+        store::StateStore,
     };
 
     const SLOT: SlotId = SlotId(3);
@@ -245,7 +246,7 @@ mod tests {
         let mut store = StateStore::open(&options).unwrap();
         let (applied, rows) = (LogId::default(), (1..=MESSAGE_COUNT).map(message).collect());
         let mut pending = Pending::default();
-        pending.add(&Persist { slot: SLOT, applied, rows }).unwrap();
+        pending.add(Handed::new(Persist { slot: SLOT, applied, rows }).unwrap()).unwrap();
         store.commit(pending).unwrap();
         for _ in 0..2 {
             // What says that all have been made is written last.

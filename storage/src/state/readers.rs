@@ -3,6 +3,7 @@
 
 use std::{
     io,
+    sync::Arc,
     thread::{Builder, JoinHandle},
     time::{Duration, Instant},
 };
@@ -23,7 +24,7 @@ const READER_COUNT: usize = 2;
 
 /// A question. Without `read`: what a slot needs at start.
 pub(super) struct Order {
-    pub(super) view: Reader,
+    pub(super) view: Arc<Reader>,
     pub(super) slot: SlotId,
     pub(super) read: Option<Read>,
     pub(super) done: Done,

@@ -3,16 +3,23 @@
 use bytes::Bytes;
 use jindou_core::{
     id::SlotId,
-    row::{Persist, Read, Rows},
+    row::{Read, Rows},
 };
 
+use super::pending::Handed;
 use crate::{
     completion::{CompletionSender, Done, Outcome},
     error::StorageError,
 };
 
 pub(super) enum Request {
-    Persist { persist: Persist, size: usize, from: CompletionSender },
+    Persist {
+        rows: Handed,
+        size: usize,
+        from: CompletionSender,
+    },
+    /// A row was applied that can't be stored: a broken invariant of ours.
+    Fail(StorageError),
     Query(Query, SlotId, Done),
     Install(Install, SlotId, Done),
     Sync(Done),
@@ -36,9 +43,9 @@ impl Request {
     /// Whose rows it is about.
     pub(super) fn slot(&self) -> Option<SlotId> {
         match self {
-            Self::Persist { persist, .. } => Some(persist.slot),
+            Self::Persist { rows, .. } => Some(rows.slot),
             Self::Query(_, slot, _) | Self::Install(_, slot, _) => Some(*slot),
-            Self::Sync(_) | Self::Stop => None,
+            Self::Fail(_) | Self::Sync(_) | Self::Stop => None,
         }
     }
 
@@ -50,7 +57,7 @@ impl Request {
             Self::Query(_, _, done) | Self::Install(_, _, done) | Self::Sync(done) => {
                 done.answer(Err(error.clone()));
             }
-            Self::Persist { .. } | Self::Stop => {}
+            Self::Persist { .. } | Self::Fail(_) | Self::Stop => {}
         }
     }
 }

@@ -1,27 +1,25 @@
 //! The state database: its keyspaces, and how a batch of rows is written.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use fjall::{
     CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode,
     Readable as _, Snapshot, UserKey,
     config::{BlockSizePolicy, FilterPolicy},
 };
-use jindou_core::{
-    id::{LogId, SlotId},
-    row::{Persist, Row},
-};
+use jindou_core::row::Row;
 
 use super::{
     StateOptions,
     lookups::{LookupTables, Lookups},
+    pending::Pending,
 };
 use crate::{
-    database::{self, WORKER_COUNT},
+    database::{self, STATE_WORKER_COUNT},
     error::{OpenError, StorageError, read_error},
     janitor::{Janitor, Watched},
     journal::Unsynced,
-    keyspace::{self, RawRow, Stored, Table, install, lookup, lookup::Hint, message},
+    keyspace::{self, Stored, Table, install, lookup, lookup::Hint, message},
     synced::Commits,
 };
 
@@ -83,58 +81,12 @@ pub(super) struct StateStore {
     database: Database,
 }
 
-/// Rows that are committed together. What is written twice is written once, the later value.
-#[derive(Default)]
-pub(super) struct Pending {
-    messages: Vec<RawRow>,
-    hints: Vec<Hint>,
-    others: BTreeMap<(Table, Vec<u8>), Option<Vec<u8>>>,
-    applied: BTreeMap<SlotId, LogId>,
-    size: u64,
-}
-
-impl Pending {
-    /// Takes rows and position over.
-    pub(super) fn add(&mut self, persist: &Persist) -> Result<(), StorageError> {
-        for row in &persist.rows {
-            let raw = keyspace::encode(persist.slot, row)?;
-            if let Row::Message(message) = row {
-                self.hints.extend(Hint::of(persist.slot, message));
-            }
-            self.size += (raw.key.len() + raw.value.as_ref().map_or(0, Vec::len) + 32) as u64;
-            if raw.table == Table::Message {
-                self.messages.push(raw);
-            } else {
-                self.others.insert((raw.table, raw.key), raw.value);
-            }
-        }
-        self.applied.insert(persist.slot, persist.applied);
-        Ok(())
-    }
-
-    pub(super) fn touches(&self, slot: SlotId) -> bool {
-        self.applied.contains_key(&slot)
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.applied.is_empty()
-    }
-
-    pub(super) fn size(&self) -> u64 {
-        self.size
-    }
-
-    pub(super) fn applied(&self) -> &BTreeMap<SlotId, LogId> {
-        &self.applied
-    }
-}
-
 impl StateStore {
     pub(super) fn open(options: &StateOptions) -> Result<Self, OpenError> {
         let failed = |e| OpenError::of(&options.path, e);
         let (database, commits) = database::open(&options.path, Unsynced::Tail, || {
             Database::builder(&options.path)
-                .worker_threads(WORKER_COUNT)
+                .worker_threads(STATE_WORKER_COUNT)
                 .cache_size(options.cache_size)
                 .max_cached_files(Some(options.open_count_max))
                 .max_journaling_size(JOURNAL_SIZE_MAX)
@@ -199,19 +151,8 @@ impl StateStore {
     pub(super) fn commit(&mut self, pending: Pending) -> fjall::Result<()> {
         let mut batch = self.database.batch();
         let mut removed_from = BTreeSet::new();
-        for row in pending.messages {
-            if let Some(value) = row.value {
-                batch.insert(self.tables.get(Table::Message), row.key, value);
-            }
-        }
-        let hints_size = self.lookups.add(&mut batch, &pending.hints);
-        let applied = pending
-            .applied
-            .into_iter()
-            .map(|(slot, applied)| keyspace::encode_applied(slot, applied));
-        let others =
-            pending.others.into_iter().map(|((table, key), value)| RawRow { table, key, value });
-        for row in others.chain(applied) {
+        let size = pending.size() + self.lookups.add(&mut batch, pending.hints());
+        for row in pending.into_changes() {
             let keyspace = self.tables.get(row.table);
             match row.value {
                 Some(value) => batch.insert(keyspace, row.key, value),
@@ -224,7 +165,7 @@ impl StateStore {
         for table in removed_from {
             self.commits.number(&mut batch, self.tables.get(table));
         }
-        self.write(batch, pending.size + hints_size)
+        self.write(batch, size)
     }
 
     /// Commits a batch that an install made, with the hints for its messages.

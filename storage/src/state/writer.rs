@@ -1,6 +1,6 @@
 //! The thread that owns the state database: writes in order, without fsync, many in one batch.
 //! Reads are handed to other threads with a view of what is committed at that moment, so that
-//! neither waits for the other.
+//! neither waits for the other. Rows gather on while reads ask for others.
 //!
 //! While a snapshot replaces a slot's rows, requests for that slot are held back; between two pieces of
 //! the replacement the others are served.
@@ -25,10 +25,11 @@ use jindou_core::id::{LogId, SlotId};
 use super::{
     OnSynced, StateOptions, export,
     install::Installs,
+    pending::Pending,
     read::Reader,
     readers::{Order, Readers},
     request::{Install, Query, Request},
-    store::{Pending, StateStore},
+    store::StateStore,
 };
 use crate::{
     alarm::Alarm,
@@ -40,9 +41,11 @@ use crate::{
 
 /// How many bytes of rows go into one commit.
 const BATCH_SIZE_MAX: u64 = 4 << 20;
-/// How long rows may gather before they are committed, unless somebody asks. At 1,000 messages a second each wake-up and
-/// commit is shared by 25 of them.
-const GATHER_TIME: Duration = Duration::from_millis(25);
+/// How long rows may gather before they are committed, unless somebody asks for them. At 1,000 messages a second each wake-up and
+/// commit is shared by 100 of them.
+const GATHER_TIME: Duration = Duration::from_millis(100);
+/// With so many bytes waiting rows are committed at once.
+pub(super) const GATHER_SIZE_MAX: usize = 1 << 20;
 /// How far the threads of the state stand back for shards and the log, which every message waits for.
 const NICENESS: i32 = 5;
 
@@ -67,9 +70,12 @@ pub(super) struct Writer {
     on_synced: OnSynced,
     sync_interval: Duration,
     sync_size_max: u64,
-    /// Taken over and not committed yet; whom to tell when it is.
+    /// Taken over and not committed yet; when it is at the latest, and whom to tell.
     pending: Pending,
+    commit_at: Option<Instant>,
     reports: Vec<(CompletionSender, usize)>,
+    /// What is committed, for the reads of this turn.
+    view: Option<Arc<Reader>>,
     /// Committed and not fsynced yet: the positions, and until when.
     unsynced: BTreeMap<SlotId, LogId>,
     sync_at: Option<Instant>,
@@ -123,7 +129,9 @@ impl Writer {
             sync_interval: options.sync_interval,
             sync_size_max: options.sync_size_max,
             pending: Pending::default(),
+            commit_at: None,
             reports: Vec::new(),
+            view: None,
             unsynced: BTreeMap::new(),
             sync_at: None,
             failure: None,
@@ -141,22 +149,27 @@ impl Writer {
 
     /// Performs what waits, and a piece of a replacement. Whether there may be more to do.
     fn turn(&mut self) -> bool {
-        let Some(first) = self.next() else { return false };
-        if matches!(first, Some(Request::Persist { .. })) {
+        let first = if self.commit_at.is_some() { Some(None) } else { self.next() };
+        let Some(first) = first else { return false };
+        let mut next = first.or_else(|| {
             self.gather();
-        }
-        let mut next = first;
+            self.inbox.requests.try_recv().ok()
+        });
         while let Some(request) = next {
             if matches!(request, Request::Stop) {
                 return false;
             }
             self.perform(request);
             if self.pending.size() >= BATCH_SIZE_MAX {
+                self.commit();
                 break;
             }
             next = self.inbox.requests.try_recv().ok();
         }
-        self.commit();
+        if self.gather_time_left().is_none() {
+            self.commit();
+        }
+        self.view = None;
         self.sync_if_due();
         self.responses.publish();
         if !self.held.is_empty() {
@@ -168,14 +181,18 @@ impl Writer {
 
     /// Lets rows gather in the queue. Nobody wakes this thread meanwhile but who is in a hurry.
     fn gather(&self) {
-        let until = Instant::now() + GATHER_TIME;
-        while !self.inbox.hurry.swap(false, Ordering::Acquire) {
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                break;
-            }
+        while !self.inbox.hurry.swap(false, Ordering::Acquire)
+            && let Some(left) = self.gather_time_left()
+        {
             thread::park_timeout(left);
         }
+    }
+
+    /// `None`: there are no rows, or they are to be committed now.
+    fn gather_time_left(&self) -> Option<Duration> {
+        let has_room = self.inbox.size.load(Ordering::Relaxed) < GATHER_SIZE_MAX;
+        let commit_at = self.commit_at.filter(|_| has_room && self.held.is_empty())?;
+        commit_at.checked_duration_since(Instant::now())
     }
 
     /// Waits for a request, or until there is something else to do (`Some(None)`). `None`: all handles are
@@ -192,10 +209,7 @@ impl Writer {
             None => requests.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
         match request {
-            Ok(request) => {
-                self.is_idle = false;
-                Some(Some(request))
-            }
+            Ok(request) => Some(Some(request)),
             Err(RecvTimeoutError::Timeout) => {
                 if self.sync_at.is_none() && self.held.is_empty() {
                     self.on_idle.call();
@@ -208,6 +222,7 @@ impl Writer {
     }
 
     fn perform(&mut self, request: Request) {
+        self.is_idle = false;
         if self.failure.is_none() {
             // Of a thread that reads.
             self.failure = self.alarm.raised().cloned();
@@ -221,16 +236,23 @@ impl Writer {
             return;
         }
         match request {
-            Request::Persist { persist, size, from } => {
+            Request::Persist { rows, size, from } => {
                 self.reports.push((from, size));
-                if let Err(e) = self.pending.add(&persist) {
-                    // A row that can't be stored was applied: a broken invariant of ours.
-                    self.poison(&e.to_string());
+                self.commit_at.get_or_insert_with(|| Instant::now() + GATHER_TIME);
+                if let Err(e) = self.pending.add(rows) {
+                    self.perform(Request::Fail(e));
                 }
+            }
+            Request::Fail(e) => {
+                self.poison(&e.to_string());
             }
             Request::Query(query, slot, done) => {
                 // What was handed over before must be in the view.
-                if self.pending.touches(slot) {
+                let needs_rows = match &query {
+                    Query::Read(read) => self.pending.changes(read),
+                    Query::Open | Query::Snapshot | Query::Hash => true,
+                };
+                if needs_rows {
                     self.commit();
                 }
                 self.query(query, slot, done);
@@ -262,19 +284,26 @@ impl Writer {
             Request::Query(query, slot, done).refuse(failure);
             return;
         }
-        let tables = self.store.tables().clone();
-        let view = Reader::new(self.store.snapshot(), tables, self.alarm.clone());
         match query {
-            Query::Hash => export::hash(view, slot, done),
+            Query::Hash => export::hash(self.new_view(), slot, done),
             Query::Snapshot => {
-                let reader = export::snapshot(view, slot);
+                let reader = export::snapshot(self.new_view(), slot);
                 self.responses.push(done, reader.map(Outcome::Snapshot));
             }
             Query::Read(read) => {
+                let view = self.view.take().unwrap_or_else(|| Arc::new(self.new_view()));
+                self.view = Some(view.clone());
                 self.readers.read(Order { view, slot, read: Some(read), done });
             }
-            Query::Open => self.readers.read(Order { view, slot, read: None, done }),
+            Query::Open => {
+                let view = Arc::new(self.new_view());
+                self.readers.read(Order { view, slot, read: None, done });
+            }
         }
+    }
+
+    fn new_view(&self) -> Reader {
+        Reader::new(self.store.snapshot(), self.store.tables().clone(), self.alarm.clone())
     }
 
     fn install(&mut self, step: Install, slot: SlotId, done: Done) {
@@ -327,6 +356,7 @@ impl Writer {
     }
 
     fn commit(&mut self) {
+        (self.commit_at, self.view) = (None, None);
         let pending = mem::take(&mut self.pending);
         let reports = mem::take(&mut self.reports);
         let size: usize = reports.iter().map(|(_, size)| size).sum();

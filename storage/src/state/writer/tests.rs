@@ -3,15 +3,17 @@
 use std::{fs, path::Path, sync::Arc};
 
 use jindou_core::{
-    id::ShardId,
-    row::{Persist, Row},
+    id::{ChannelId, ShardId},
+    row::{Conversation, Persist, Read, Row, Rows},
 };
 
 use rustix::process::{Pid, getpriority_process};
 
 use super::*;
 use crate::{
-    Completion, StateLane, StateStorage, completions, keyspace, state::chunk::ChunkWriter, wait,
+    Completion, StateLane, StateStorage, completions, keyspace,
+    state::{chunk::ChunkWriter, pending::Handed},
+    wait,
 };
 
 const REPLACED: SlotId = SlotId(2);
@@ -38,6 +40,11 @@ impl Desk {
         let writer = Writer::open(&options, inbox, on_fatal, Arc::new(|_| {})).unwrap();
         let (sender, answers) = completions(ShardId(0), Arc::new(|| {}));
         Self { writer, queue, sender, answers }
+    }
+
+    fn persist(&self, slot: SlotId, rows: Vec<Row>) {
+        let rows = Handed::new(Persist { slot, applied: at(1), rows }).unwrap();
+        self.queue.send(Request::Persist { rows, size: 0, from: self.sender.clone() }).unwrap();
     }
 
     fn open_slot(&self, slot: SlotId) {
@@ -71,8 +78,7 @@ fn only_the_slot_waits_whose_rows_are_replaced() {
     let mut desk = Desk::open(dir.path());
     for slot in [REPLACED, OTHER] {
         let rows = vec![Row::ClusterKey { key: "key".into(), value: "old".into() }];
-        let persist = Persist { slot, applied: at(1), rows };
-        desk.queue.send(Request::Persist { persist, size: 0, from: desk.sender.clone() }).unwrap();
+        desk.persist(slot, rows);
     }
     let position = keyspace::encode_applied(REPLACED, at(9));
     let mut chunk = ChunkWriter::new(REPLACED);
@@ -93,6 +99,29 @@ fn only_the_slot_waits_whose_rows_are_replaced() {
         assert!(desk.writer.turn());
     }
     assert_eq!(desk.found(), (REPLACED.0.into(), 9));
+}
+
+#[test]
+fn rows_gather_on_until_a_read_asks_for_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut desk = Desk::open(dir.path());
+    let conversation = Some(Conversation::default());
+    let channel = ChannelId::new("g", 2);
+    desk.persist(OTHER, vec![Row::Conversation { uid: "ann".into(), channel, conversation }]);
+    // However slow the machine is.
+    desk.writer.commit_at = Some(Instant::now() + Duration::from_hours(1));
+    for (uid, count, still_gather) in [("bob", 0, true), ("ann", 1, false)] {
+        let read = Query::Read(Read::User(uid.into()));
+        desk.queue.send(Request::Query(read, OTHER, desk.sender.done(0))).unwrap();
+        desk.writer.inbox.hurry.store(true, Ordering::Release);
+        assert!(desk.writer.turn());
+        let found = desk.answers.iter().find_map(|answer| {
+            let Completion::Response { result, .. } = answer else { return None };
+            let Ok(Outcome::Rows(Rows::User(user))) = result else { panic!("{result:?}") };
+            Some(user.conversations.len())
+        });
+        assert_eq!((found, !desk.writer.pending.is_empty()), (Some(count), still_gather), "{uid}");
+    }
 }
 
 /// The names of this process's threads, and how nice they are.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use jindou_core::{
     id::{ChannelId, SlotId},
     position::CommandPosition,
-    row::{Read, Row, Sought, SummaryQuery},
+    row::{Read, Row},
 };
 use proptest::prelude::*;
 
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     MemoryState, StateStorage,
-    testing::{any_channel, any_name, any_number, any_row},
+    testing::{any_read, any_row},
     tests::{Client, small_dir},
 };
 
@@ -33,41 +33,6 @@ enum Op {
     Sync,
     Settle,
     Reopen,
-}
-
-fn any_sought() -> impl Strategy<Value = Sought> {
-    let number = || any_number().prop_filter("empty", |number| !number.is_empty());
-    prop_oneof![
-        (0u64..25).prop_map(Sought::Seq),
-        any::<i64>().prop_map(Sought::Id),
-        number().prop_map(Sought::Newest),
-        number().prop_map(Sought::Oldest),
-    ]
-}
-
-fn any_read() -> impl Strategy<Value = Read> {
-    let count = || prop_oneof![Just(usize::MAX), 0usize..5];
-    let query = (any_channel(), 0u64..20, count()).prop_map(|(channel, after, count_max)| {
-        SummaryQuery { channel, after, count_max, read_to: 0 }
-    });
-    prop_oneof![
-        any_channel().prop_map(Read::Channel),
-        any_name().prop_map(Read::User),
-        prop::collection::vec(any_name(), 0..4).prop_map(Read::Users),
-        (any_channel(), 0u64..20, 0u64..25, count(), any::<bool>()).prop_map(
-            |(channel, first, last, count_max, from_start)| Read::Messages {
-                channel,
-                first,
-                last,
-                count_max,
-                from_start,
-            }
-        ),
-        (any_name(), prop::collection::vec(query, 0..4))
-            .prop_map(|(uid, items)| Read::Summaries { uid, items }),
-        (any_channel(), prop::collection::vec(any_sought(), 0..4))
-            .prop_map(|(channel, sought)| Read::Find { channel, sought }),
-    ]
 }
 
 fn any_op() -> impl Strategy<Value = Op> {
