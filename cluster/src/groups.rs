@@ -51,13 +51,18 @@ pub struct Options {
     pub read_size_max: usize,
     /// Entries that stay in the log behind the durable position, for followers that are late.
     pub keep_count: u64,
-    /// The same when there is no follower.
+    /// The same when there is no follower, unless the log grows fast (`BUSY_SIZE`).
     pub keep_count_alone: u64,
-    /// The log is purged when it can shrink by so many entries.
+    /// The log is purged when it can shrink by so many entries, with the same exception.
     pub purge_count_min: u64,
     /// Makes the dice of elections fall differently.
     pub seed: u64,
 }
+
+/// A group of one whose log has grown by so many bytes since it was purged keeps only so many entries: those that stay in a
+/// write-ahead log for long are written a second time, into the database.
+const BUSY_SIZE: usize = 128 << 10;
+const KEEP_COUNT_BUSY: u64 = 4;
 
 impl Default for Options {
     fn default() -> Self {
@@ -245,9 +250,14 @@ impl Groups {
         let options = &self.0.setup.options;
         for (slot, durable) in moved {
             if let Some(group) = self.group(*slot) {
-                let keep =
-                    if group.is_alone() { options.keep_count_alone } else { options.keep_count };
-                group.compact(*durable, keep, options.purge_count_min);
+                let (keep, batch) = if !group.is_alone() {
+                    (options.keep_count, options.purge_count_min)
+                } else if group.log.borrow().grown_size() < BUSY_SIZE {
+                    (options.keep_count_alone, options.purge_count_min)
+                } else {
+                    (KEEP_COUNT_BUSY, 0)
+                };
+                group.compact(*durable, keep, batch);
             }
         }
     }

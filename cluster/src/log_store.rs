@@ -45,6 +45,8 @@ pub(crate) struct LogCore {
     /// The newest entries without holes, the last of which is `last`.
     tail: VecDeque<RaftEntry>,
     tail_size: usize,
+    /// Bytes that were appended since the last purge.
+    grown_size: usize,
 }
 
 impl LogCore {
@@ -119,11 +121,17 @@ impl LogCore {
         self.purged.map(|purged| purged.index)
     }
 
+    pub(crate) fn grown_size(&self) -> usize {
+        self.grown_size
+    }
+
     fn push(&mut self, entry: RaftEntry) {
         if self.last == self.purged {
             self.first = entry.log_id.index;
         }
-        self.tail_size += entry_size(&entry);
+        let size = entry_size(&entry);
+        self.tail_size += size;
+        self.grown_size += size;
         self.last = Some(entry.log_id);
         self.tail.push_back(entry);
     }
@@ -162,6 +170,7 @@ impl LogCore {
 
     fn purge(&mut self, log_id: RaftLogId) {
         self.forget_to(log_id.index);
+        self.grown_size = 0;
         if self.purged.is_none_or(|purged| purged.index < log_id.index) {
             self.purged = Some(log_id);
         }

@@ -338,15 +338,17 @@ fn a_proposal_for_a_slot_that_is_not_here_fails() {
 
 #[test]
 fn the_log_is_purged_up_to_the_durable_state_and_a_restart_needs_no_more() {
+    const SIZES: [usize; 3] = [64, 1_024, 64];
     let (log, state) = lanes();
     let lanes = (log.clone(), state.clone());
     liveness(async move || {
         let node = node(lanes.0, lanes.1);
         node.open_alone(&[SLOT]).await;
         until("it leads", || node.is_leading(SLOT)).await;
-        for round in 0..3u64 {
+        // A log that grows fast keeps fewer.
+        for (round, (size, kept)) in (0..).zip(SIZES.into_iter().zip([64, 4, 64])) {
             for proposal in round * 500..(round + 1) * 500 {
-                node.groups.propose(SLOT, proposal, entry(proposal, 64));
+                node.groups.propose(SLOT, proposal, entry(proposal, size));
             }
             until("committed", || node.count(SLOT) == (round + 1) * 500).await;
             let Ok(Outcome::Synced(moved)) = wait(|done| node.state.sync(done)) else {
@@ -358,7 +360,7 @@ fn the_log_is_purged_up_to_the_durable_state_and_a_restart_needs_no_more() {
                 let Ok(Outcome::Log(stored)) = wait(|done| node.log.load(4, 0, done)) else {
                     panic!("no log");
                 };
-                stored.first == Some(durable - 63)
+                stored.first == Some(durable + 1 - kept)
             })
             .await;
         }
@@ -367,7 +369,11 @@ fn the_log_is_purged_up_to_the_durable_state_and_a_restart_needs_no_more() {
         let node = node(log, state);
         node.open_alone(&[SLOT]).await;
         until("it leads", || node.is_leading(SLOT)).await;
-        assert_eq!(summary(&node.toy(SLOT)), expected(0..1_500, 64));
+        let mut toy = Toy::default();
+        for (proposal, size) in (0..).zip(SIZES.iter().flat_map(|size| [*size; 500])) {
+            toy.step(&entry(proposal, size));
+        }
+        assert_eq!(summary(&node.toy(SLOT)), summary(&toy));
         node.groups.propose(SLOT, 1_500, entry(1_500, 64));
         until("committed", || node.count(SLOT) == 1_501).await;
     });

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! 64 groups in a closed loop: a fixed number of entries is in flight, each acknowledged entry is
-//! followed by the next one of its group. As a node does behind its synced state, after every 16 MiB
+//! followed by the next one of its group. Much as a node does behind its synced state, after every 16 MiB
 //! or 5 s each group is purged up to where it stood one such interval before, but for 64 entries.
 //! Every line is a run of its own on an empty directory, its first second not counted. Latency is
 //! from the call to the answer in the shard's queue.
