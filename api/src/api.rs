@@ -355,7 +355,7 @@ impl Api {
         if let Some(planned) = call.plan_of {
             result = result.or_else(|refusal| Ok(planned.refused(&refusal)));
         } else if let Some(act) = act {
-            self.note_act(act, &call, &result).await;
+            Box::pin(self.note_act(act, &call, &result)).await;
         }
         let mut response = match result {
             Ok(response) => response,

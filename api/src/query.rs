@@ -1,6 +1,6 @@
 //! The part after `?`, and percent-encoding.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 /// The query parameters of a request.
 #[derive(Clone, Debug, Default)]
@@ -84,12 +84,15 @@ pub(crate) fn decode_path(path: &str) -> Result<String, BadEscape> {
 
 /// The same for routes, which cut it at its slashes: a `/` that was encoded stays so, and with it `%`.
 /// [`decode_part`] undoes that.
-pub(crate) fn decode_for_routes(path: &str) -> Result<String, BadEscape> {
+pub(crate) fn decode_for_routes(path: &str) -> Result<Cow<'_, str>, BadEscape> {
+    if !path.contains('%') {
+        return Ok(path.into());
+    }
     let parts: Result<Vec<String>, BadEscape> = path
         .split('/')
         .map(|part| Ok(decode(part, false)?.replace('%', "%25").replace('/', "%2F")))
         .collect();
-    Ok(parts?.join("/"))
+    Ok(parts?.join("/").into())
 }
 
 /// What stands between two slashes of a path for routes.

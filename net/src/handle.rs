@@ -15,6 +15,7 @@ use std::{
 use jindou_core::{
     effect::{Event, Inbox, Now},
     id::ShardId,
+    map::Map,
     request::{Reply, Request, RequestToken, Target},
 };
 
@@ -103,7 +104,7 @@ struct Draining {
 #[derive(Default)]
 struct Callers {
     token_next: u64,
-    waiting: HashMap<u64, Caller>,
+    waiting: Map<u64, Caller>,
 }
 
 enum Caller {
@@ -347,7 +348,7 @@ impl Future for PendingReply {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Reply> {
         let mut callers = self.handle.0.callers.borrow_mut();
-        match callers.waiting.remove(&self.token) {
+        match callers.waiting.swap_remove(&self.token) {
             Some(Caller::Answered(reply)) => Poll::Ready(*reply),
             _ => {
                 let waker = Some(context.waker().clone());
@@ -360,6 +361,6 @@ impl Future for PendingReply {
 
 impl Drop for PendingReply {
     fn drop(&mut self) {
-        self.handle.0.callers.borrow_mut().waiting.remove(&self.token);
+        self.handle.0.callers.borrow_mut().waiting.swap_remove(&self.token);
     }
 }

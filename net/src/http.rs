@@ -205,22 +205,18 @@ impl<S: HttpService> Service<Request<Incoming>> for Exchange<S> {
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let hold = self.handle.hold();
         let handle = self.handle.clone();
-        let service = Rc::clone(&self.service);
-        let settings = self.settings;
-        let all = Rc::clone(&self.body_size);
-        let peer = self.peer;
+        let (parts, body) = request.into_parts();
+        let is_taken = Rc::new(Cell::new(false));
+        let answer = self.service.call(HttpRequest {
+            method: parts.method,
+            path: parts.uri.path().to_owned(),
+            query: parts.uri.query().unwrap_or_default().to_owned(),
+            headers: parts.headers,
+            body: HttpBody::new(body, self.settings, Rc::clone(&self.body_size), is_taken.clone()),
+            peer: self.peer,
+        });
         Box::pin(async move {
-            let (parts, body) = request.into_parts();
-            let is_taken = Rc::new(Cell::new(false));
-            let request = HttpRequest {
-                method: parts.method,
-                path: parts.uri.path().to_owned(),
-                query: parts.uri.query().unwrap_or_default().to_owned(),
-                headers: parts.headers,
-                body: HttpBody::new(body, settings, all, is_taken.clone()),
-                peer,
-            };
-            let answer = service.call(request).await;
+            let answer = answer.await;
             let must_close = !is_taken.get();
             handle.0.counters.http_requests.add(1);
             let mut response = Response::new(Whole { bytes: answer.body, _hold: hold });

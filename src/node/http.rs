@@ -290,9 +290,14 @@ impl HttpService for Service {
                 Door::Demo => Err(api.handle_demo(&head)),
             };
             let response = match judged {
-                Ok(judged) if judged.file().is_some() => large.answer_file(judged, &mut body).await,
+                // What is rare is boxed: this future is copied for each request.
+                Ok(judged) if judged.file().is_some() => {
+                    Box::pin(large.answer_file(judged, &mut body)).await
+                }
                 Ok(judged) => match body.read(judged.body_size_max()).await {
-                    Ok(bytes) if bytes.len() > LARGE_SIZE => large.answer(judged, bytes).await,
+                    Ok(bytes) if bytes.len() > LARGE_SIZE => {
+                        Box::pin(large.answer(judged, bytes)).await
+                    }
                     Ok(bytes) => api.answer(judged, bytes).await,
                     Err(refused) => return refused,
                 },

@@ -3,6 +3,8 @@
 
 use std::borrow::Cow;
 
+use memchr::{memchr, memchr2};
+
 /// A JSON value in checked text.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Value<'a> {
@@ -207,12 +209,12 @@ impl<'a> Rest<'a> {
 /// The size of the string at the start of the text, quotes included.
 fn string_size(text: &[u8]) -> usize {
     let mut place = 1;
-    while let Some(byte) = text.get(place) {
-        match byte {
-            b'"' => return place + 1,
-            b'\\' => place += 2,
-            _ => place += 1,
+    while let Some(plain) = text.get(place..).and_then(|rest| memchr2(b'"', b'\\', rest)) {
+        place += plain;
+        if text.get(place) == Some(&b'"') {
+            return place + 1;
         }
+        place += 2;
     }
     text.len()
 }
@@ -226,8 +228,10 @@ impl<'a> Text<'a> {
 
     /// The same, copied only where it is not as written.
     pub(super) fn meant(&self) -> Cow<'a, str> {
-        if !self.0.contains(&b'\\') {
-            return String::from_utf8_lossy(self.0);
+        if memchr(b'\\', self.0).is_none()
+            && let Ok(text) = str::from_utf8(self.0)
+        {
+            return text.into();
         }
         let mut text = String::with_capacity(self.0.len());
         let mut rest = self.0;
@@ -248,11 +252,12 @@ impl<'a> Text<'a> {
     /// Whether it is a member's name: ASCII letters match in any case, and so do the two letters
     /// that Unicode folds to `s` and `k`, as in Go.
     pub(crate) fn is(&self, name: &str) -> bool {
-        if self.0 == name.as_bytes() {
-            return true;
-        }
-        if !self.0.contains(&b'\\') && self.0.is_ascii() {
+        // Names are ASCII. Escapes and those two letters take more bytes than what they mean.
+        if self.0.len() <= name.len() {
             return self.0.eq_ignore_ascii_case(name.as_bytes());
+        }
+        if self.0.iter().all(|byte| byte.is_ascii() && *byte != b'\\') {
+            return false;
         }
         self.meant().chars().map(fold).eq(name.chars().map(fold))
     }

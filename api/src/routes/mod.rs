@@ -22,6 +22,8 @@ mod users;
 #[cfg(test)]
 mod tests;
 
+use futures::future::LocalBoxFuture;
+
 use self::row::{get, post, post_both, post_manager, routes};
 pub(crate) use self::{
     acts::{CHANNELS, USERS},
@@ -75,20 +77,20 @@ pub(crate) fn rows() -> impl Iterator<Item = &'static Row> {
 
 impl Handler {
     /// Answers a request whose body is read.
-    pub(crate) async fn answer(self, api: &Api, call: &Call) -> ApiResult {
+    pub(crate) fn answer<'a>(self, api: &'a Api, call: &'a Call) -> LocalBoxFuture<'a, ApiResult> {
         match self {
-            Self::System(route) => route.answer(api, call).await,
-            Self::Users(route) => route.answer(api, call).await,
-            Self::Channels(route) => route.answer(api, call).await,
-            Self::Messages(route) => route.answer(api, call).await,
-            Self::Conversations(route) => route.answer(api, call).await,
-            Self::Plugins(route) => route.answer(api, call).await,
-            Self::Import(route) => route.answer(api, call).await,
-            Self::Cluster(route) => route.answer(api, call).await,
-            Self::Data(route) => route.answer(api, call).await,
-            Self::Manager(route) => route.answer(api, call).await,
-            Self::Acts(route) => route.answer(api, call).await,
-            Self::Stress(route) => route.answer(api, call).await,
+            Self::System(route) => route.answer(api, call),
+            Self::Users(route) => route.answer(api, call),
+            Self::Channels(route) => route.answer(api, call),
+            Self::Messages(route) => route.answer(api, call),
+            Self::Conversations(route) => route.answer(api, call),
+            Self::Plugins(route) => route.answer(api, call),
+            Self::Import(route) => route.answer(api, call),
+            Self::Cluster(route) => route.answer(api, call),
+            Self::Data(route) => route.answer(api, call),
+            Self::Manager(route) => route.answer(api, call),
+            Self::Acts(route) => route.answer(api, call),
+            Self::Stress(route) => route.answer(api, call),
         }
     }
 }

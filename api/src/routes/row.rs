@@ -233,13 +233,14 @@ macro_rules! routes {
             &[$($row.answered_by($crate::routes::Handler::$group(Route::$name)),)+];
 
         impl Route {
-            pub(super) async fn answer(
+            /// Boxed one by one: a future of all would be as large as the largest, and be copied for each request.
+            pub(super) fn answer<'a>(
                 self,
-                $api: &$crate::api::Api,
-                $call: &$crate::api::Call,
-            ) -> $crate::response::ApiResult {
+                $api: &'a $crate::api::Api,
+                $call: &'a $crate::api::Call,
+            ) -> futures::future::LocalBoxFuture<'a, $crate::response::ApiResult> {
                 match self {
-                    $(Self::$name => $answer,)+
+                    $(Self::$name => Box::pin(async move { $answer }),)+
                 }
             }
         }

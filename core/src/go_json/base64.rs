@@ -1,23 +1,14 @@
 //! Base64 as Go reads it; what is wrong is told by its place.
 
-use base64::{
-    Engine as _,
-    alphabet::STANDARD,
-    engine::{GeneralPurpose, GeneralPurposeConfig},
-};
-
-/// Reads text without line breaks and faults, the usual case.
-const PLAIN: GeneralPurpose = GeneralPurpose::new(
-    &STANDARD,
-    GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
-);
+use base64_simd::STANDARD;
 
 /// Reads padded base64 of the standard alphabet. Line breaks are skipped, loose bits ignored.
 ///
 /// # Errors
 /// The place that Go names when the text is something else.
 pub fn decode_base64(text: &[u8]) -> Result<Vec<u8>, usize> {
-    if let Ok(bytes) = PLAIN.decode(text) {
+    // The usual case: no line breaks, loose bits or faults.
+    if let Ok(bytes) = STANDARD.decode_to_vec(text) {
         return Ok(bytes);
     }
     let mut reader = Reader { text, place: 0, bytes: Vec::with_capacity(text.len() / 4 * 3) };

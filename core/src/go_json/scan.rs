@@ -187,6 +187,7 @@ impl Scanner<'_> {
     /// The rest of a string whose quote was read.
     fn string(&mut self) -> Result<(), SyntaxError> {
         loop {
+            self.plain_characters();
             match self.next()? {
                 b'"' => return Ok(()),
                 b'\\' => match self.next()? {
@@ -205,6 +206,17 @@ impl Scanner<'_> {
                 _ => {}
             }
         }
+    }
+
+    /// Skips what stands for itself in a string, sixteen bytes at a time.
+    fn plain_characters(&mut self) {
+        let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
+        let rest = self.bytes.get(self.place..).unwrap_or_default();
+        // A fold, unlike `any`, is compiled to vector instructions.
+        let is_plain = |part: &&[u8; 16]| !part.iter().fold(false, |any, b| any | is_special(*b));
+        let skipped = 16 * rest.as_chunks().0.iter().take_while(is_plain).count();
+        let last = rest.iter().skip(skipped).take_while(|byte| !is_special(**byte));
+        self.place += skipped + last.count();
     }
 
     /// The rest of `true`, `false` or `null` whose first letter was read.
