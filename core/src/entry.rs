@@ -377,7 +377,11 @@ impl EntryHead {
 
 /// The bytes of an entry for log, wire and apply.
 pub fn encode_entry(head: EntryHead, commands: &Vec<Command>) -> Result<Bytes, EntryError> {
-    let mut bytes = rkyv::util::AlignedVec::<16>::with_capacity(256 * commands.len() + 64);
+    let payloads = commands.iter().map(|command| {
+        if let Command::Message(message) = command { message.payload.len() } else { 0 }
+    });
+    let mut bytes =
+        Vec::with_capacity(EntryHead::SIZE + 256 * commands.len() + payloads.sum::<usize>());
     bytes.extend_from_slice(&head.proposer.to_le_bytes());
     bytes.extend_from_slice(&head.proposal.to_le_bytes());
     bytes.extend_from_slice(&head.time_ms.to_le_bytes());
@@ -385,7 +389,7 @@ pub fn encode_entry(head: EntryHead, commands: &Vec<Command>) -> Result<Bytes, E
     bytes.extend_from_slice(&head.window.ms.to_le_bytes());
     let bytes = rkyv::api::high::to_bytes_in::<_, rancor::Error>(commands, bytes)
         .map_err(|e| EntryError(e.to_string()))?;
-    Ok(Bytes::copy_from_slice(&bytes))
+    Ok(bytes.into())
 }
 
 impl Entry {

@@ -16,9 +16,7 @@ use core::fmt;
 
 use aes::cipher::{BlockDecryptMut, BlockEncryptMut, InnerIvInit, KeyInit, inout::InOutBuf};
 use aes::{Aes128Dec, Aes128Enc};
-use base64::Engine;
-use base64::alphabet;
-use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
+use base64_simd::{Out, STANDARD};
 use md5::{Digest, Md5};
 
 pub use self::{
@@ -27,6 +25,7 @@ pub use self::{
     checks::Checks,
 };
 use super::frame::{Recv, RecvHead, Send};
+use crate::go_json::decode_base64;
 
 /// Size of a message key: hexadecimal MD5.
 pub const MESSAGE_KEY_SIZE: usize = 32;
@@ -36,12 +35,6 @@ pub const SALT_SIZE: usize = 16;
 /// One turn of cipher, base64 and MD5.
 const PIECE: usize = 48;
 const BLOCK: usize = 16;
-
-/// Standard alphabet with padding. Stray bits behind the last byte are ignored, as v2 does.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &alphabet::STANDARD,
-    GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
-);
 
 /// Size of the wire form of `plain` plaintext bytes.
 #[must_use]
@@ -116,15 +109,10 @@ impl Cipher {
     }
 
     fn open_tail(&self, wire: &[u8], start: usize, out: &mut Vec<u8>) -> Result<(), CipherError> {
-        if BASE64.decode_vec(wire, out).is_err() {
-            // Line breaks inside base64 are skipped, as v2 does.
+        if STANDARD.decode_append(wire, out).is_err() {
+            // Line breaks and stray bits behind the last byte are skipped, as v2 does.
             out.truncate(start);
-            let joined: Vec<u8> =
-                wire.iter().copied().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
-            if joined.len() == wire.len() {
-                return Err(CipherError::Encoding);
-            }
-            BASE64.decode_vec(joined, out).map_err(|_| CipherError::Encoding)?;
+            out.extend(decode_base64(wire).map_err(|_| CipherError::Encoding)?);
         }
         let text = out.get_mut(start..).unwrap_or_default();
         let (blocks, rest) = InOutBuf::from(text).into_chunks();
@@ -238,25 +226,14 @@ fn with_signed_send<T>(send: &Send<'_>, read: impl FnOnce([&[u8]; 5]) -> T) -> T
     ])
 }
 
-/// A digest as a packet carries it.
+/// A digest as a packet carries it: lower-case hexadecimal digits.
 fn key_text(digest: [u8; 16]) -> [u8; MESSAGE_KEY_SIZE] {
-    let [head, tail] = hex(digest);
+    let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'a' - 10 };
     let mut text = [0; MESSAGE_KEY_SIZE];
-    let (first, second) = text.split_at_mut(16);
-    first.copy_from_slice(&head);
-    second.copy_from_slice(&tail);
+    for (pair, byte) in text.as_chunks_mut().0.iter_mut().zip(digest) {
+        *pair = [digit(byte >> 4), digit(byte & 0x0f)];
+    }
     text
-}
-
-/// Lower-case hexadecimal digits of 16 bytes, in two halves.
-#[expect(clippy::cast_possible_truncation, reason = "only the low nibble is wanted")]
-fn hex(bytes: [u8; 16]) -> [[u8; 16]; 2] {
-    let value = u128::from_be_bytes(bytes);
-    let digit = |place: usize| match (value >> (124 - 4 * place)) as u8 & 0x0f {
-        low @ 0..10 => b'0' + low,
-        high => b'a' - 10 + high,
-    };
-    [core::array::from_fn(digit), core::array::from_fn(|place| digit(place + 16))]
 }
 
 /// Where base64 text goes.
@@ -331,8 +308,6 @@ impl<'a, T: Text> Pieces<'a, T> {
             self.chain.encrypt_block_mut(block.into());
         }
         let mut text = [0; PIECE / 3 * 4];
-        if let Ok(written) = BASE64.encode_slice(&*piece, &mut text) {
-            self.text.put(text.get(..written).unwrap_or_default());
-        }
+        self.text.put(STANDARD.encode(piece, Out::from_slice(&mut text)));
     }
 }

@@ -78,14 +78,16 @@ pub(super) fn on_recvack(ctx: &mut Context, link: &mut Link, (flags, message_id)
 /// its user.
 fn acknowledge_on_device(ctx: &mut Context, conn: ConnId, live: &Live, message: &Message) {
     let channel = &message.channel;
-    let slot = ctx.slot_of(&live.uid);
-    let term = ctx.routing.term_of(slot);
     if ctx.format < 3
         || live.device_id.is_empty()
-        || live.unnamed_in == Some(term)
         || !(channel.command_base().is_some() && kind::keeps_cursors(channel.kind))
         || ctx.routing.is_full_of_requests()
     {
+        return;
+    }
+    let slot = ctx.slot_of(&live.uid);
+    let term = ctx.routing.term_of(slot);
+    if live.unnamed_in == Some(term) {
         return;
     }
     let action = DeviceAction::Acknowledge { channel: channel.clone(), seq: message.seq };

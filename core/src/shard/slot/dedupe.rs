@@ -232,6 +232,10 @@ impl Dedupe {
             }
             rows.push(Row::Dedupe { index, records: None });
         }
+        if cut > 0 {
+            // The ring goes round all of its memory, which has just doubled when it is full.
+            self.records.shrink_to(count_max.saturating_add(count_max / 8));
+        }
         cut
     }
 }
@@ -290,6 +294,16 @@ mod tests {
         assert_eq!(dedupe.find(2), Some((2, 2)));
         assert_eq!(dedupe.close_entry(9, 104, window(3), &mut rows), 0);
         assert_eq!((dedupe.find(3), dedupe.find(4)), (None, Some((4, 4))));
+    }
+
+    #[test]
+    fn a_full_window_takes_little_more_room_than_its_sends() {
+        let mut dedupe = Dedupe::default();
+        for n in 0..=255 {
+            dedupe.insert(n.into(), record(n, 0));
+            dedupe.close_entry(n.into(), 0, window(64), &mut Vec::new());
+        }
+        assert_eq!((dedupe.records.len(), dedupe.records.capacity()), (64, 72));
     }
 
     /// Numbers go on for ever, and only their ends are kept.

@@ -188,6 +188,8 @@ pub(crate) struct Slot {
     applying: Option<Applying>,
     accumulator: Batch,
     accumulated_size: usize,
+    /// How many commands the last entry had: the next one gets room for as many at once.
+    proposed_count: usize,
     proposals: VecDeque<Proposal>,
     next_proposal: u64,
     held: BTreeMap<u64, Held>,
@@ -219,6 +221,7 @@ impl Slot {
             applying: None,
             accumulator: Batch::default(),
             accumulated_size: 0,
+            proposed_count: 0,
             proposals: VecDeque::new(),
             next_proposal: 0,
             held: BTreeMap::new(),

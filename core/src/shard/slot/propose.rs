@@ -36,6 +36,10 @@ impl Slots {
             ctx.vars.shed += 1;
             return false;
         }
+        if state.accumulator.commands.is_empty() {
+            state.accumulator.commands.reserve_exact(state.proposed_count);
+            state.accumulator.waiters.reserve_exact(state.proposed_count);
+        }
         state.accumulated_size += size;
         let has_only_deltas = commands.as_ref().iter().all(|(command, _)| is_delta(command));
         for (command, waiter) in commands {
@@ -146,6 +150,7 @@ impl Slots {
         for (target, index) in std::mem::take(&mut state.taken) {
             batch.push(Command::OutboxDone { target: target.0, index });
         }
+        state.proposed_count = batch.commands.len();
         state.next_proposal += 1;
         let number = state.next_proposal;
         let (unix_ms, mono_ms) = (ctx.now.unix_ms, ctx.now.mono_ms);

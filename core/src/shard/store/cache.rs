@@ -61,12 +61,12 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
     /// The value, or a place in the queue for it. `waiter` is only made if it has to wait.
     pub(crate) fn get_or_wait(&mut self, key: &K, waiter: impl FnOnce() -> W) -> Found<'_, V> {
         self.is_used = true;
-        if !self.entries.contains_key(key) {
+        let Some(place) = self.entries.get_index_of(key) else {
             let waiters = vec![waiter()];
             self.entries.insert(key.clone(), Slotted::Loading { waiters, pinned: false });
             return Found::Missing;
-        }
-        match self.entries.get_mut(key) {
+        };
+        match self.entries.get_index_mut(place).map(|(_, entry)| entry) {
             Some(Slotted::Ready { value, used, .. }) => {
                 *used = true;
                 Found::Ready(value)

@@ -1,12 +1,19 @@
 //! X25519 between a client and the server (docs/protocol.md#encryption).
 
-use base64::Engine as _;
+use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
+use base64::{Engine as _, alphabet};
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 use graviola::{key_agreement::x25519, util::is_cpu_supported};
 use md5::{Digest, Md5};
 use x25519_dalek::StaticSecret;
 
-use super::{BASE64, Cipher, SALT_SIZE, hex};
+use super::{Cipher, SALT_SIZE, key_text};
+
+/// Standard alphabet with padding. Stray bits behind the last byte are ignored, as v2 does.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
+);
 
 /// Why a peer's public key cannot be used. Refused with
 /// [`ClientKeyIsEmpty`](crate::code::Code::ClientKeyIsEmpty).
@@ -105,7 +112,7 @@ impl KeyPair {
         let written = BASE64.encode_slice(shared, &mut text);
         debug_assert_eq!(written, Ok(44));
         let digest: [u8; 16] = Md5::digest(text).into();
-        let [key, _] = hex(digest);
+        let key = key_text(digest).first_chunk().copied().unwrap_or_default();
         Ok(Cipher { key, iv })
     }
 }

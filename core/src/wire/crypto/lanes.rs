@@ -91,7 +91,7 @@ impl Lanes {
             chains.encrypt(plain, at, &mut pieces);
             for (lane, piece) in pieces.iter_mut().enumerate().take(jobs.len()) {
                 let left = plain.left(lane, at);
-                signed.add(lane, &base64(piece, left)[..text_size(left)]);
+                base64(piece, left, signed.grow(lane, text_size(left)));
             }
         }
         (0..jobs.len()).for_each(|lane| signed.pad(lane));
@@ -104,7 +104,7 @@ impl Lanes {
 #[derive(Debug, Default)]
 struct Rows {
     bytes: Vec<u8>,
-    /// How far one row is from the next: whole pieces.
+    /// How far one row is from the next: whole pieces, and room for a text behind them.
     stride: usize,
     sizes: [usize; LANES],
 }
@@ -112,7 +112,7 @@ struct Rows {
 impl Rows {
     /// Forgets all, and makes room for rows of these sizes with their padding.
     fn clear(&mut self, sizes: impl Iterator<Item = usize>) {
-        self.stride = padded(sizes.max().unwrap_or_default()).next_multiple_of(PIECE);
+        self.stride = padded(sizes.max().unwrap_or_default()).next_multiple_of(PIECE) + TEXT;
         self.bytes.resize(self.bytes.len().max(self.stride * LANES), 0);
         self.sizes = [0; LANES];
     }
@@ -123,13 +123,18 @@ impl Rows {
         self.sizes[lane] = size + bytes.len();
     }
 
+    /// Makes a row longer by at most `N` bytes, which is at most a text. All `N` that it returns may be written: copies of a
+    /// constant size need no call.
+    fn grow<const N: usize>(&mut self, lane: usize, size: usize) -> &mut [u8; N] {
+        let end = lane * self.stride + self.sizes[lane];
+        self.sizes[lane] += size;
+        &mut self.bytes[end..].as_chunks_mut().0[0]
+    }
+
     /// Fills the last block, as PKCS #7 has it.
     fn pad(&mut self, lane: usize) {
-        let size = self.sizes[lane];
-        let filler = padded(size) - size;
-        self.bytes[lane * self.stride + size..][..filler]
-            .fill(u8::try_from(filler).unwrap_or_default());
-        self.sizes[lane] = size + filler;
+        let filler = padded(self.sizes[lane]) - self.sizes[lane];
+        *self.grow(lane, filler) = [u8::try_from(filler).unwrap_or_default(); BLOCK];
     }
 
     fn longest(&self) -> usize {
@@ -151,10 +156,15 @@ const fn text_size(bytes: usize) -> usize {
     bytes.div_ceil(3) * 4
 }
 
-/// Closes the last block of a text: a bit, zeros, and how many bits the whole text has. At most 44
+/// Closes the last block of a text: a bit, zeros, and how many bits the whole text has. None, 24 or 44
 /// characters stand before it, so there is always room.
 fn end_of_md5(block: &mut [u8; TEXT], filled: usize, size: usize) {
-    block[filled..].fill(0);
+    debug_assert!(matches!(filled, 0 | 24 | 44));
+    match filled {
+        0 => *block = [0; TEXT],
+        24 => block[24..].fill(0),
+        _ => block[44..].fill(0),
+    }
     block[filled] = 0x80;
     block[TEXT - 8..].copy_from_slice(&(size as u64 * 8).to_le_bytes());
 }
@@ -244,7 +254,7 @@ impl Chains {
             }
             for (lane, (text, piece)) in texts.iter_mut().zip(&mut pieces).enumerate() {
                 let left = rows.left(lane, at);
-                *text = base64(piece, left);
+                base64(piece, left, text);
                 if left < PIECE {
                     end_of_md5(text, text_size(left), text_size(rows.sizes[lane]));
                 }
@@ -263,13 +273,13 @@ impl Chains {
     }
 }
 
-/// Base64 of the first `size` bytes of a piece: 48, 32, 16 or none.
+/// Base64 of the first `size` bytes of a piece: 48, 32, 16 or none. The rest of the text means nothing.
 #[target_feature(enable = "avx2")]
-fn base64(piece: &mut [u8; TEXT], size: usize) -> [u8; TEXT] {
+#[inline]
+fn base64(piece: &mut [u8; TEXT], size: usize, text: &mut [u8; TEXT]) {
     if size < PIECE {
-        piece[size..].fill(0);
+        piece[size..][..BLOCK].fill(0);
     }
-    let mut text = [0; TEXT];
     for (half, text) in text.as_chunks_mut::<32>().0.iter_mut().enumerate() {
         let start = half * 24;
         let (Some(low), Some(high)) =
@@ -279,12 +289,12 @@ fn base64(piece: &mut [u8; TEXT], size: usize) -> [u8; TEXT] {
         };
         store_wide(text, base64_wide(_mm256_set_m128i(load(high), load(low))));
     }
-    // Whole triples end without padding; 32 bytes lack one character, 16 bytes two.
-    if size < PIECE {
-        let end = text_size(size);
-        text[end - (3 - size % 3) % 3..end].fill(b'=');
+    // Whole triples end without padding.
+    match size {
+        16 => text[22..24].fill(b'='),
+        32 => text[43] = b'=',
+        _ => {}
     }
-    text
 }
 
 /// Twelve bytes at the beginning of each half become sixteen characters.

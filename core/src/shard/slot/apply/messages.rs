@@ -59,6 +59,8 @@ impl Slots {
         let seq = channel.last_seq;
         let (tells, opens) = (new.flags & tell::ALL, new.opens_conversations);
         let is_plain = new.flags & flag::BY_CONTENT == 0;
+        // All messages of a channel share its id.
+        let new = NewMessage { channel: channel.id.clone(), ..new };
         let message: SharedMessage = Arc::new(stored(new, seq, time_ms));
         if tells != 0 {
             let recipients = recipients.clone().unwrap_or_default();
@@ -81,9 +83,7 @@ impl Slots {
             state.dedupe.insert(index, record);
         }
         ctx.vars.stored += 1;
-        gathered.rows.push(Row::Message(message.clone()));
-        let (channel, uid) = (message.channel.clone(), message.from.clone());
-        gathered.rows.push(Row::Sent { channel, uid, seq });
+        push_rows(&message, &mut gathered.rows);
         for uid in opened {
             let read_to = if uid == message.from { seq } else { 0 };
             let action = ConversationAction::OpenIfAbsent { read_to };
@@ -147,6 +147,16 @@ fn stored(new: NewMessage, seq: u64, time_ms: i64) -> Message {
         shown: new.shown,
         payload: new.payload,
     }
+}
+
+/// The rows of a message. Of several in a row from one sender to one channel, only the last seq is written as sent.
+fn push_rows(message: &SharedMessage, rows: &mut Vec<Row>) {
+    let Message { channel, from, seq, .. } = &**message;
+    rows.pop_if(
+        |row| matches!(row, Row::Sent { channel: last, uid, .. } if last == channel && uid == from),
+    );
+    rows.push(Row::Message(message.clone()));
+    rows.push(Row::Sent { channel: channel.clone(), uid: from.clone(), seq: *seq });
 }
 
 /// Who gets a conversation by a message.
