@@ -51,7 +51,7 @@ pub struct Options {
     pub read_size_max: usize,
     /// Entries that stay in the log behind the durable position, for followers that are late.
     pub keep_count: u64,
-    /// The same when there is no follower, unless the log grows fast (`BUSY_SIZE`).
+    /// The same when there is no follower, unless the log has grown by `BUSY_SIZE` since it was purged.
     pub keep_count_alone: u64,
     /// The log is purged when it can shrink by so many entries, with the same exception.
     pub purge_count_min: u64,

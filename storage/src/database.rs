@@ -14,7 +14,7 @@ use crate::{
 
 /// Threads of fjall. One alone deadlocks: it both reads and fills its bounded channel. Of several the first only flushes,
 /// and hands itself every compaction again and again while all others are busy: so there are more of them than compactions
-/// that run at once. The state has one for each level of its large keyspaces.
+/// that run at once. In the state each level of a large keyspace may be compacted beside the others.
 pub(crate) const LOG_WORKER_COUNT: usize = 3;
 pub(crate) const STATE_WORKER_COUNT: usize = 8;
 /// How often it is looked whether tables are written.

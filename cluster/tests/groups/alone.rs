@@ -345,7 +345,7 @@ fn the_log_is_purged_up_to_the_durable_state_and_a_restart_needs_no_more() {
         let node = node(lanes.0, lanes.1);
         node.open_alone(&[SLOT]).await;
         until("it leads", || node.is_leading(SLOT)).await;
-        // A log that grows fast keeps fewer.
+        // A log that has grown by many bytes keeps fewer.
         for (round, (size, kept)) in (0..).zip(SIZES.into_iter().zip([64, 4, 64])) {
             for proposal in round * 500..(round + 1) * 500 {
                 node.groups.propose(SLOT, proposal, entry(proposal, size));

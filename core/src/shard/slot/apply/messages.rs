@@ -172,3 +172,24 @@ fn opened_by(message: &Message, base: Option<ChannelId>, channel: &Channel) -> V
     opened.sort_unstable();
     opened
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Unread counts rest on it: what one has sent oneself is read.
+    #[test]
+    fn each_sender_keeps_its_last_seq_in_each_channel() {
+        let mut rows = Vec::new();
+        for (id, from, seq) in [("g", "a", 1), ("g", "a", 2), ("g", "b", 3), ("h", "b", 1)] {
+            let (channel, from) = (ChannelId::new(id, 2), from.into());
+            push_rows(&Arc::new(Message { channel, from, seq, ..Message::example() }), &mut rows);
+        }
+        let sent = rows.iter().filter_map(|row| {
+            let Row::Sent { channel, uid, seq } = row else { return None };
+            Some((&*channel.id, &**uid, *seq))
+        });
+        assert_eq!(sent.collect::<Vec<_>>(), [("g", "a", 2), ("g", "b", 3), ("h", "b", 1)]);
+        assert_eq!(rows.iter().filter(|row| matches!(row, Row::Message(_))).count(), 4);
+    }
+}
