@@ -117,9 +117,18 @@ impl Nodes {
     // ---- back end ----
 
     pub(crate) fn ask(&mut self, node: usize, to: Target, request: Request) -> RequestToken {
+        self.ask_at((node, ShardId(0)), to, request)
+    }
+
+    pub(crate) fn ask_at(
+        &mut self,
+        (node, shard): (usize, ShardId),
+        to: Target,
+        request: Request,
+    ) -> RequestToken {
         self.next_token += 1;
         let token = RequestToken(self.next_token);
-        self.event(node, 0, Event::Request { token, to, request });
+        self.event(node, shard.0, Event::Request { token, to, request });
         token
     }
 

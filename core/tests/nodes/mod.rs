@@ -79,6 +79,8 @@ pub(crate) struct Nodes {
     stale: BTreeSet<(usize, SlotId)>,
     /// Nodes of the first release, as far as links are concerned.
     pub(crate) first_release: BTreeSet<usize>,
+    /// A shard of a node that gets no turn.
+    pub(crate) standing: Option<(usize, ShardId)>,
     pub(crate) hold_commits: bool,
     held: VecDeque<(usize, SlotId, u64, Bytes)>,
     outputs: BTreeMap<Client, Vec<u8>>,
@@ -130,6 +132,7 @@ impl Nodes {
             stalled: BTreeMap::new(),
             stale: BTreeSet::new(),
             first_release: BTreeSet::new(),
+            standing: None,
             hold_commits: false,
             held: VecDeque::new(),
             outputs: BTreeMap::new(),
@@ -355,6 +358,9 @@ impl Nodes {
         self.wake_at_ms = None;
         for node in 0..self.nodes.len() {
             for shard in 0..self.nodes[node].shards.len() {
+                if self.standing.is_some_and(|(of, id)| (of, usize::from(id.0)) == (node, shard)) {
+                    continue;
+                }
                 let of = &mut self.nodes[node];
                 let mut inbox = std::mem::take(&mut of.inboxes[shard]);
                 busy |= !inbox.is_empty();

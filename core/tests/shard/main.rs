@@ -42,3 +42,4 @@ mod losses;
 mod notices;
 mod streams;
 mod turns;
+mod two_shards;

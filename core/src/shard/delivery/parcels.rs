@@ -155,11 +155,13 @@ impl Delivery {
                 | Content::Systems { .. }
         );
         let own = to.node == ctx.settings.node;
-        if !ctx.routing.has_peers() || (own && of_session) {
+        // A ring loses nothing, but a caller who is answered may be back at that shard before the parcel is taken.
+        let is_awaited = matches!(completion, Completion::Callers(..)) && to != ctx.me();
+        if !is_awaited && (!ctx.routing.has_peers() || (own && of_session)) {
             return self.send_content(ctx, to, None, content);
         }
         let peer = ctx.routing.peer(to.node);
-        if of_session && peer.is_none_or(|peer| peer.dead) {
+        if of_session && !own && peer.is_none_or(|peer| peer.dead) {
             return self.miss_content(ctx, to, content);
         }
         let up = own || peer.is_some_and(|peer| peer.up);

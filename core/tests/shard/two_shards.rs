@@ -1,0 +1,61 @@
+//! A change is answered when the other shards of its node know of it. A client's next SEND may be read before what
+//! waits in a ring.
+
+use jindou_core::{
+    channel_info::ChannelInfo,
+    id::{ChannelId, ShardId, SlotId},
+    request::{Reply, Request, Target},
+    shard::CLUSTER_SLOT,
+};
+
+use crate::nodes::Nodes;
+
+/// A lone node and a cluster, whose first node has two shards.
+fn both() -> [Nodes; 2] {
+    [Nodes::new(&[2], 1, 8), Nodes::new(&[2, 1, 1], 3, 8)]
+}
+
+/// The shard of the first node that has not this slot.
+fn other_than(slot: SlotId) -> ShardId {
+    ShardId(1 - ShardId::of(slot, 2).0)
+}
+
+/// Asks the first node for a change of a slot while its other shard stands still, and then lets that go on.
+fn is_answered_only_then(nodes: &mut Nodes, slot: SlotId, request: &Request) {
+    nodes.lead(slot, 0);
+    nodes.advance(1_000);
+    nodes.standing = Some((0, other_than(slot)));
+    let token = nodes.ask_at((0, ShardId::of(slot, 2)), Target::Slot(slot), request.clone());
+    nodes.advance(200);
+    assert_eq!(nodes.answer(token), None);
+    nodes.standing = None;
+    nodes.run();
+    assert_eq!(nodes.answer(token), Some(Reply::Done));
+}
+
+#[test]
+fn a_send_ban_waits_for_the_shard_of_a_session() {
+    for mut nodes in both() {
+        let slot = nodes.slot_of("ann");
+        let sessions = [nodes.connect_as(0, "ann", "one"), nodes.connect_as(0, "ann", "two")];
+        let ann = sessions.into_iter().find(|ann| ann.conn.shard() == other_than(slot)).unwrap();
+        for (send_ban, reason) in [(true, 25), (false, 1)] {
+            let request = Request::WriteChannel {
+                channel: ChannelId::new("ann", 1),
+                info: Some(ChannelInfo { send_ban, ..ChannelInfo::default() }),
+                reset: false,
+                members: Vec::new(),
+            };
+            is_answered_only_then(&mut nodes, slot, &request);
+            assert_eq!(nodes.send_wait(ann, "kim", 1, &reason.to_string()).0, reason);
+        }
+    }
+}
+
+#[test]
+fn a_system_account_waits_for_every_shard() {
+    for mut nodes in both() {
+        let request = Request::ChangeSystems { add: true, uids: vec!["boss".into()] };
+        is_answered_only_then(&mut nodes, CLUSTER_SLOT, &request);
+    }
+}
