@@ -33,7 +33,8 @@ use jindou_core::id::{NodeId, Slots};
 /// - 3: a start may have left journals aside (`journal/replay.rs`), and a snapshot that replaces its
 ///   slot's rows is known by its name (`state/install.rs`).
 /// - 4: the newest entries of the log may stand in write-ahead logs alone (`log/wal/mod.rs`).
-pub const FORMAT_VERSION: u32 = 4;
+/// - 5: several messages may share a row (`keyspace/run.rs`).
+pub const FORMAT_VERSION: u32 = 5;
 
 const PROGRAM: &str = "jindou";
 const FORMAT_FILE: &str = "FORMAT";

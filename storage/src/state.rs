@@ -6,6 +6,7 @@ pub(crate) mod hash;
 mod install;
 mod lane;
 mod lookups;
+mod messages;
 mod pending;
 pub(crate) mod read;
 mod readers;

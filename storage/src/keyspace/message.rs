@@ -7,6 +7,7 @@
 //! write  apply, once per message     read  history pages, digests, the last seq of a channel
 //! life   until retention or channel delete; never rewritten in place
 //!
+//! Several messages may share a row (`run.rs`), so they are read through `state/messages.rs`.
 //! The last seq of a channel is that of its last key; there is no counter row. Values above
 //! [`SEPARATED_SIZE_MIN`] lie in blob files beside the tree, so that compaction moves a pointer.
 
@@ -52,11 +53,18 @@ pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, ChannelId, u64), StorageE
     whole(NAME, "key", key, |key| Some((key.slot()?, key.channel()?, key.u64()?)))
 }
 
+/// The prefix of its channel, and the seq.
+pub(crate) fn split_key(key: &[u8]) -> Option<(&[u8], u64)> {
+    key.split_last_chunk().map(|(prefix, seq)| (prefix, u64::from_be_bytes(*seq)))
+}
+
+pub(crate) fn join_key(prefix: &[u8], seq: u64) -> Vec<u8> {
+    [prefix, &seq.to_be_bytes()].concat()
+}
+
 /// The seq of a key of which the channel is known.
 pub(crate) fn seq_of(key: &[u8]) -> Result<u64, StorageError> {
-    key.last_chunk()
-        .map(|seq| u64::from_be_bytes(*seq))
-        .ok_or_else(|| StorageError::corrupt(NAME, "key"))
+    split_key(key).map(|(_, seq)| seq).ok_or_else(|| StorageError::corrupt(NAME, "key"))
 }
 
 /// Room for the key and the value of a message.

@@ -21,6 +21,7 @@ pub(crate) mod message;
 pub(crate) mod notice;
 pub(crate) mod outbox;
 pub(crate) mod received;
+pub(crate) mod run;
 pub(crate) mod sent;
 pub(crate) mod stream;
 

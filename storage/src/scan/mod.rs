@@ -47,7 +47,7 @@ pub(crate) struct KeyRange(pub(crate) (Bound<Vec<u8>>, Bound<Vec<u8>>));
 
 /// Whoever keeps rows in the order of their keys.
 pub(crate) trait Source {
-    /// The keys of a range; values that lie elsewhere are not read.
+    /// The keys of a range; values that lie elsewhere are not read. Of a run of messages only the last key is among them.
     fn keys(&self, table: Table, range: KeyRange) -> Keys<'_>;
     /// The rows of a range.
     fn rows(&self, table: Table, range: KeyRange) -> RowsOf<'_>;
@@ -184,7 +184,7 @@ impl KeyRange {
     }
 
     /// The keys that begin with `prefix`.
-    fn of(prefix: &[u8]) -> Self {
+    pub(crate) fn of(prefix: &[u8]) -> Self {
         Self((Bound::Included(prefix.to_vec()), end_of(prefix)))
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn snapshot(reader: Reader, slot: SlotId) -> Result<SnapshotReader, S
 }
 
 fn export(reader: &Reader, slot: SlotId, orders: &flume::Receiver<Done>) {
-    let mut chunks = Chunks { rows: reader.rows(slot), writer: Some(ChunkWriter::new(slot)) };
+    let mut chunks = Chunks { rows: reader.rows_of(slot), writer: Some(ChunkWriter::new(slot)) };
     for done in orders {
         let chunk = reader.alarm().heed(chunks.next());
         let failed = chunk.is_err();
@@ -88,7 +88,7 @@ pub(super) fn hash(reader: Reader, slot: SlotId, done: Done) {
 
 fn hash_rows(reader: &Reader, slot: SlotId) -> Result<u128, StorageError> {
     let mut hash = StateHash::default();
-    for row in reader.rows(slot) {
+    for row in reader.rows_of(slot) {
         let (table, key, value) = row?;
         hash.add(table, &key, &value);
     }

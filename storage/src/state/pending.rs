@@ -13,7 +13,7 @@ use jindou_core::{
 use crate::{
     codec::Writer,
     error::StorageError,
-    keyspace::{self, Table, lookup::Hint, message},
+    keyspace::{self, Table, lookup::Hint, message, run},
 };
 
 /// What a row takes in a memtable besides its key and value, about.
@@ -160,6 +160,20 @@ impl Pending {
     }
 }
 
+/// Sorted changes, with the messages that follow each other as runs.
+pub(super) fn in_runs(changes: Vec<Change>) -> impl Iterator<Item = Change> {
+    let mut changes = changes.into_iter();
+    std::iter::from_fn(move || {
+        let messages = changes.as_slice().iter().map_while(|Change { table, key, value }| {
+            Some((&**key, value.as_deref()?)).filter(|_| *table == Table::Message)
+        });
+        let Some((value, count)) = run::encode(messages) else { return changes.next() };
+        // A copy: the key would keep all messages of its entry in memory.
+        let key = UserKey::new(&changes.nth(count - 1)?.key);
+        Some(Change { table: Table::Message, key, value: Some(value.into()) })
+    })
+}
+
 /// The channel or user by whose id a row is read, unless only scans, notices and starts read it.
 fn owner_of(row: Row) -> Option<Name> {
     match row {
@@ -190,7 +204,7 @@ mod tests {
 
     use std::sync::Arc;
 
-    use jindou_core::id::ShardId;
+    use jindou_core::id::{ChannelId, ShardId};
     use proptest::{collection::vec, prelude::*};
 
     use super::*;
@@ -212,6 +226,24 @@ mod tests {
             pending.add(Handed::new(persist(index, rows.clone())).unwrap()).unwrap();
         }
         pending
+    }
+
+    #[test]
+    fn messages_that_follow_each_other_become_a_run() {
+        let change = |(id, seq)| Change {
+            table: Table::Message,
+            key: message::key(SLOT, &ChannelId::new(id, 2), seq).unwrap().into(),
+            value: Some([1].into()),
+        };
+        let changes =
+            [("g", 1), ("g", 2), ("g", 3), ("g", 4), ("h", 1), ("h", 2)].map(change).into();
+        let rows = in_runs(changes).map(|change| {
+            let (_, channel, seq) = message::parse_key(&change.key).unwrap();
+            let run = run::decode(&change.key, &change.value.unwrap()).unwrap();
+            (channel.id.to_string(), run.map_or(seq, |run| run.first)..=seq)
+        });
+        let expected = [("g", 1..=4), ("h", 1..=1), ("h", 2..=2)];
+        assert_eq!(rows.collect::<Vec<_>>(), expected.map(|(id, seqs)| (id.to_owned(), seqs)));
     }
 
     proptest! {

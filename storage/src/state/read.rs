@@ -1,6 +1,8 @@
 //! Answers questions from a snapshot of the state database.
 
-use fjall::{Keyspace, Readable as _, Snapshot, UserValue};
+use std::ops::Bound;
+
+use fjall::{Keyspace, Readable as _, Snapshot, UserKey, UserValue};
 use jindou_core::{
     channel_info::List,
     id::{ChannelId, Name, SlotId},
@@ -10,7 +12,7 @@ use jindou_core::{
     stream::{PARTS_REMEMBERED, StreamKey, StreamPart, StreamView},
 };
 
-use super::{OpenedSlot, store::Tables, walk::Walk};
+use super::{OpenedSlot, messages, store::Tables, walk::Walk};
 use crate::{
     MESSAGES_SIZE_MAX, NOTICES_SIZE_MAX, STREAMS_SIZE_MAX, SUMMARIES_SIZE_MAX,
     alarm::Alarm,
@@ -113,11 +115,7 @@ impl Reader {
         key: &[u8],
         decode: impl FnOnce(&[u8]) -> Result<T>,
     ) -> Result<Option<T>> {
-        self.snapshot
-            .get(self.keyspace(table), key)
-            .map_err(read_error)?
-            .map(|value| decode(&value))
-            .transpose()
+        self.value(table, key)?.map(|value| decode(&value)).transpose()
     }
 
     /// Every row whose key begins with `prefix`, in order.
@@ -216,8 +214,8 @@ impl Reader {
         if first > last {
             return Ok(Vec::new());
         }
-        let range = message::key(slot, channel, first)?..=message::key(slot, channel, last)?;
-        let rows = self.snapshot.range(self.keyspace(Table::Message), range);
+        let key = |seq| message::key(slot, channel, seq).map(Bound::Included);
+        let rows = self.rows(Table::Message, KeyRange((key(first)?, key(last)?)));
         if from_start {
             collect(channel, rows, count_max, budget)
         } else {
@@ -386,8 +384,7 @@ impl Reader {
             let decoded = Notice::decode(&row.notice).ok();
             let message = match &decoded {
                 Some(Notice::Stored { channel, seq, .. }) if contents => {
-                    let key = message::key(slot, channel, *seq)?;
-                    self.get(Table::Message, &key, |value| message::decode(channel, *seq, value))?
+                    self.message(slot, channel, *seq)?
                 }
                 _ => None,
             };
@@ -440,15 +437,13 @@ impl Reader {
     }
 
     /// All rows of a slot, table by table, as bytes.
-    pub(super) fn rows(
+    pub(super) fn rows_of(
         &self,
         slot: SlotId,
-    ) -> impl Iterator<Item = Result<(Table, fjall::UserKey, UserValue)>> {
+    ) -> impl Iterator<Item = Result<(Table, UserKey, UserValue)>> {
         Table::ALL.into_iter().flat_map(move |table| {
-            self.snapshot.prefix(self.keyspace(table), slot.0.to_be_bytes()).map(move |row| {
-                let (key, value) = row.into_inner().map_err(read_error)?;
-                Ok((table, key, value))
-            })
+            let rows = self.rows(table, KeyRange::of(&slot.0.to_be_bytes()));
+            rows.map(move |row| row.map(|(key, value)| (table, key, value)))
         })
     }
 }
@@ -476,24 +471,30 @@ impl Source for Reader {
     }
 
     fn rows(&self, table: Table, range: KeyRange) -> RowsOf<'_> {
+        if table == Table::Message {
+            return messages::range(&self.snapshot, self.keyspace(table), range);
+        }
         let rows = self.snapshot.range(self.keyspace(table), range.0);
         Box::new(rows.map(|row| row.into_inner().map_err(read_error)))
     }
 
     fn value(&self, table: Table, key: &[u8]) -> Result<Option<UserValue>> {
+        if table == Table::Message {
+            return messages::get(&self.snapshot, self.keyspace(table), key);
+        }
         self.snapshot.get(self.keyspace(table), key).map_err(read_error)
     }
 }
 
 fn collect(
     channel: &ChannelId,
-    rows: impl Iterator<Item = fjall::Guard>,
+    rows: impl Iterator<Item = Result<(UserKey, UserValue)>>,
     count_max: usize,
     budget: &mut Budget,
 ) -> Result<Vec<SharedMessage>> {
     let mut messages = Vec::new();
     for row in rows.take(count_max) {
-        let (key, value) = row.into_inner().map_err(read_error)?;
+        let (key, value) = row?;
         let message = message::decode(channel, message::seq_of(&key)?, &value)?;
         if !budget.take(message.payload.len()) {
             break;

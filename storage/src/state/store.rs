@@ -12,7 +12,8 @@ use jindou_core::row::Row;
 use super::{
     StateOptions,
     lookups::{LookupTables, Lookups},
-    pending::Pending,
+    messages,
+    pending::{self, Pending},
 };
 use crate::{
     database::{self, STATE_WORKER_COUNT},
@@ -152,7 +153,7 @@ impl StateStore {
         let mut batch = self.database.batch();
         let mut removed_from = BTreeSet::new();
         let size = pending.size() + self.lookups.add(&mut batch, pending.hints());
-        for row in pending.into_changes() {
+        for row in pending::in_runs(pending.into_changes()) {
             let keyspace = self.tables.get(row.table);
             match row.value {
                 Some(value) => batch.insert(keyspace, row.key, value),
@@ -258,8 +259,9 @@ impl StateStore {
             return Ok(());
         }
         let (mut hints, mut count) = (Vec::new(), 0);
-        for row in self.snapshot().iter(self.tables.get(Table::Message)) {
-            let (key, value) = row.into_inner().map_err(read_error)?;
+        for row in self.snapshot().iter(self.tables.get(Table::Message)).flat_map(messages::singly)
+        {
+            let (key, value) = row?;
             if let (slot, Stored::Row(Row::Message(message))) =
                 keyspace::decode(Table::Message, &key, &value)?
             {

@@ -1,14 +1,19 @@
 //! The lane and its twin in memory answer alike, whatever they are asked.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use jindou_core::{
     id::{ChannelId, SlotId},
+    message::Message,
     position::CommandPosition,
-    row::{Read, Row},
+    row::{Read, Row, Sought, SummaryQuery},
+    scan::{MessageFilter, Scan, ScanOf},
 };
-use proptest::prelude::*;
+use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::{
     persist, small_lane,
@@ -16,7 +21,8 @@ use super::{
 };
 use crate::{
     MemoryState, StateStorage,
-    testing::{any_read, any_row},
+    keyspace::message,
+    testing::{any_message, any_read, any_row},
     tests::{Client, small_dir},
 };
 
@@ -38,7 +44,7 @@ enum Op {
 fn any_op() -> impl Strategy<Value = Op> {
     let slot = || 0u16..3;
     prop_oneof![
-        20 => (slot(), prop::collection::vec(any_row(), 0..8))
+        20 => (slot(), vec(any_row(), 0..8))
             .prop_map(|(slot, rows)| Op::Persist(slot, rows)),
         12 => (slot(), any_read()).prop_map(|(slot, read)| Op::Read(slot, read)),
         2 => slot().prop_map(Op::Open),
@@ -144,11 +150,71 @@ fn positions_of_devices_come_in_one_order() {
     check(vec![Op::Persist(0, rows), Op::Read(0, Read::User("ann".into())), Op::Settle]);
 }
 
+/// Two channels that get their messages in order, so that runs form, end at every place, and are read from every place.
+fn any_chat() -> impl Strategy<Value = Vec<Op>> {
+    let channel = || select(vec!["g", "h"]).prop_map(|id| ChannelId::new(id, 2));
+    let (seq, count) = (|| prop_oneof![9 => 0u64..70, 1 => Just(u64::MAX)], || 1usize..30);
+    let read = (channel(), seq(), seq(), count(), any::<bool>(), 0..5).prop_map(
+        |(channel, first, last, count_max, from_start, how)| {
+            let (newest_first, filter) = (!from_start, MessageFilter::default());
+            let scan = |what, after| {
+                Read::Scan(Box::new(Scan { slot: SlotId(0), what, after, count_max }))
+            };
+            match how {
+                0 => Read::Messages { channel, first, last, count_max, from_start },
+                1 => Read::Find { channel, sought: vec![Sought::Seq(first), Sought::Seq(last)] },
+                2 => {
+                    let query = SummaryQuery { channel, after: first, count_max, read_to: 0 };
+                    Read::Summaries { uid: "ann".into(), items: vec![query] }
+                }
+                3 => {
+                    let after = message::key(SlotId(0), &channel, last).ok().map(Bytes::from);
+                    let (first, last) = (0, first);
+                    scan(
+                        ScanOf::ChannelMessages { channel, first, last, newest_first, filter },
+                        after,
+                    )
+                }
+                _ => {
+                    let (above, below) = (first.cast_signed(), i64::MAX);
+                    scan(ScanOf::Messages { above, below, newest_first, filter }, None)
+                }
+            }
+        },
+    );
+    let write = (channel(), vec(any_message(), 1..30)).prop_map(|(channel, messages)| {
+        let row = |message| Row::Message(Arc::new(Message { channel: channel.clone(), ..message }));
+        Op::Persist(0, messages.into_iter().map(row).collect())
+    });
+    let other = select(vec![Op::Sync, Op::Hash(0), Op::Save(0), Op::Reopen]);
+    let op = prop_oneof![2 => write, 8 => read.prop_map(|read| Op::Read(0, read)), 1 => other];
+    vec(op, 1..100).prop_map(|mut ops| {
+        let mut last_seqs = BTreeMap::new();
+        for op in &mut ops {
+            let Op::Persist(_, rows) = op else { continue };
+            for row in rows {
+                let Row::Message(message) = row else { continue };
+                let message = Arc::make_mut(message);
+                let seq = last_seqs.entry(message.channel.clone()).or_insert(0u64);
+                *seq += 1;
+                (message.seq, message.id) = (*seq, seq.cast_signed());
+            }
+        }
+        ops.extend([Op::Install, Op::Hash(0)]);
+        ops
+    })
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 16, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_lane_answers_as_its_twin(ops in prop::collection::vec(any_op(), 1..100)) {
+    fn messages_in_runs_are_read_as_single_ones(ops in any_chat()) {
+        check(ops);
+    }
+
+    #[test]
+    fn the_lane_answers_as_its_twin(ops in vec(any_op(), 1..100)) {
         check(ops);
     }
 }

@@ -1,0 +1,79 @@
+//! Reads the keyspace of messages as if each had a row of its own, though many stand in runs (`keyspace/run.rs`).
+
+use std::ops::{Bound, RangeBounds};
+
+use fjall::{Guard, Keyspace, Readable as _, Snapshot, UserKey, UserValue};
+
+use crate::{
+    error::{StorageError, read_error},
+    keyspace::{
+        message,
+        run::{self, Run},
+    },
+    scan::{KeyRange, RowsOf},
+};
+
+type Row = Result<(UserKey, UserValue), StorageError>;
+
+/// The messages whose keys lie in a range.
+pub(super) fn range(view: &Snapshot, keyspace: &Keyspace, range: KeyRange) -> RowsOf<'static> {
+    let (from, to) = range.0.clone();
+    // A run that goes on behind the range has its key there.
+    let last = match &to {
+        Bound::Included(key) | Bound::Excluded(key) if is_within_channel(key) => {
+            holder(view, keyspace, key)
+        }
+        Bound::Included(_) | Bound::Excluded(_) | Bound::Unbounded => None,
+    };
+    let to = match last.map(Guard::key).transpose() {
+        Ok(last) => last.map_or(to, |key| Bound::Included(key.to_vec())),
+        Err(e) => return Box::new(std::iter::once(Err(read_error(e)))),
+    };
+    let is_wanted = move |row: &Row| {
+        let (from, to) = &range.0;
+        let range = (from.as_ref().map(Vec::as_slice), to.as_ref().map(Vec::as_slice));
+        row.as_ref().map_or(true, |(key, _)| RangeBounds::<[u8]>::contains(&range, &**key))
+    };
+    Box::new(view.range(keyspace, (from, to)).flat_map(singly).filter(is_wanted))
+}
+
+/// Whether a bound is the key of a message behind which its channel may have more.
+fn is_within_channel(bound: &[u8]) -> bool {
+    message::parse_key(bound).is_ok_and(|(_, _, seq)| seq < u64::MAX)
+}
+
+/// The value of one message.
+pub(super) fn get(
+    view: &Snapshot,
+    keyspace: &Keyspace,
+    key: &[u8],
+) -> Result<Option<UserValue>, StorageError> {
+    let rows = holder(view, keyspace, key).into_iter().flat_map(singly);
+    let mut rows = rows.filter(|row| row.as_ref().map_or(true, |(found, _)| **found == *key));
+    Ok(rows.next().transpose()?.map(|(_, value)| value))
+}
+
+/// The row that has a message, if any has: the first of its channel from its key on.
+fn holder(view: &Snapshot, keyspace: &Keyspace, key: &[u8]) -> Option<Guard> {
+    let (channel, _) = message::split_key(key)?;
+    view.range(keyspace, key..=&message::join_key(channel, u64::MAX)).next()
+}
+
+/// The messages of a row.
+pub(super) fn singly(row: Guard) -> impl DoubleEndedIterator<Item = Row> {
+    let read = row.into_inner().map_err(read_error);
+    let (single, run) = match read.and_then(|row| Ok((run::decode(&row.0, &row.1)?, row))) {
+        Ok((None, row)) => (Some(Ok(row)), None),
+        Ok((Some(run), row)) => (None, Some(of_run(run, row))),
+        Err(e) => (Some(Err(e)), None),
+    };
+    single.into_iter().chain(run.into_iter().flatten())
+}
+
+fn of_run(run: Run, (key, value): (UserKey, UserValue)) -> impl DoubleEndedIterator<Item = Row> {
+    run.places.into_iter().enumerate().map(move |(number, place)| {
+        let (channel, _) = message::split_key(&key).unwrap_or_default();
+        let key = message::join_key(channel, run.first + number as u64);
+        Ok((key.into(), value.get(place).unwrap_or_default().into()))
+    })
+}
