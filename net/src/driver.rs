@@ -48,6 +48,8 @@ const DRAIN_CHECK_MS: u64 = 10;
 const LOOK_MS: u64 = 10;
 /// Memory that the inbox and outbox keep when they are empty, in bytes.
 const KEEP_SIZE_MAX: usize = 8 << 20;
+/// Events and effects for which they keep room after a burst of many more.
+const KEEP_COUNT: usize = 1024;
 
 /// The rules that a driver turns: for real the core's shard.
 ///
@@ -202,6 +204,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         if self.stepped.more || is_due || !shared.inbox.borrow().is_empty() {
             std::mem::swap(&mut self.inbox, &mut *shared.inbox.borrow_mut());
             shared.counters.steps.add(1);
+            fit(&mut self.inbox.events);
             self.stepped = self.machine.step(now, &mut self.inbox, &mut self.outbox);
             self.inbox.clear();
             shrink(&mut self.inbox.bytes);
@@ -213,6 +216,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
 
     fn perform(&mut self, now: Now) {
         let mut effects = std::mem::take(&mut self.outbox.effects);
+        fit(&mut effects);
         for effect in effects.drain(..) {
             match effect {
                 Effect::Write { conn, range } => {
@@ -365,6 +369,13 @@ const END_MS: u64 = 500;
 fn shrink(bytes: &mut Vec<u8>) {
     if bytes.capacity() > KEEP_SIZE_MAX {
         bytes.shrink_to(KEEP_SIZE_MAX / 2);
+    }
+}
+
+/// Gives back the room that a moment has left in which all connections spoke, at the next calm turn.
+fn fit<T>(items: &mut Vec<T>) {
+    if items.len() <= KEEP_COUNT && items.capacity() > 4 * KEEP_COUNT {
+        items.shrink_to(KEEP_COUNT);
     }
 }
 

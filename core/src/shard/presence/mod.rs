@@ -16,9 +16,9 @@ use crate::{
 /// How long deliveries wait at a new leader for shards that have not announced their sessions.
 const WAIT_MS: u64 = 1_000;
 /// How far the clocks of two nodes may run apart while something is delivered.
-const DRIFT_MS: i64 = 10;
+const DRIFT_MS: u16 = 10;
 /// How long an announcement may be on its way.
-const WAY_MS: i64 = 1_000;
+const WAY_MS: u16 = 1_000;
 
 /// What the client of a kicked device is told (docs/protocol.md#devices).
 const LOGGED_IN_ELSEWHERE: &str = "账号在其他设备上登录";
@@ -48,7 +48,7 @@ pub(crate) struct UserSession {
     /// When it began, by this shard's `Now::clock_ms`.
     since_ms: i64,
     /// It may have begun so much earlier.
-    late_ms: i64,
+    late_ms: u16,
 }
 
 /// A session that began or ended, with what a receiver of webhooks is told of it (docs/http-api.md#useronlinestatus).
@@ -385,7 +385,7 @@ impl UserSession {
 
     /// It did not begin before.
     pub(crate) fn earliest_ms(&self) -> i64 {
-        self.since_ms.saturating_sub(self.late_ms)
+        self.since_ms.saturating_sub(self.late_ms.into())
     }
 
     /// Whether it is of a master device.

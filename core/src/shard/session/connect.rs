@@ -1,6 +1,6 @@
 //! CONNECT and its answer (docs/protocol.md#log-in).
 
-use std::{collections::VecDeque, sync::Arc};
+use std::sync::Arc;
 
 use rand_core::RngCore as _;
 
@@ -199,8 +199,7 @@ impl Sessions {
             until_ms: if let Jwt::Good { until_ms } = jwt { until_ms } else { u64::MAX },
             memory: None,
             unacked: UnackedQueue::default(),
-            rpc_ids: VecDeque::new(),
-            next_rpc: 0,
+            rpc_sends: None,
             waiting: 0,
             send_second: 0,
             sends: 0,

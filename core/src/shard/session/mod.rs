@@ -21,15 +21,15 @@ mod repeat;
 mod submit;
 mod unacked;
 
-use std::{
-    cmp::Reverse,
-    collections::{BinaryHeap, VecDeque},
-    net::SocketAddr,
-    ops::Range,
-    sync::Arc,
-};
+use std::{cmp::Reverse, collections::BinaryHeap, net::SocketAddr, ops::Range, sync::Arc};
 
-use self::{drain::Leaving, memory::Memory, read::Flow, submit::Unchecked, unacked::UnackedQueue};
+use self::{
+    drain::Leaving,
+    memory::Memory,
+    read::Flow,
+    submit::{RpcSends, Unchecked},
+    unacked::UnackedQueue,
+};
 use super::context::Context;
 use crate::{
     effect::{Effect, Outbox, Port},
@@ -162,9 +162,8 @@ struct Live {
     /// In a cluster, what went through it.
     memory: Option<Box<Memory>>,
     unacked: UnackedQueue,
-    /// Ids of JSON-RPC sends that wait for their result.
-    rpc_ids: VecDeque<(u64, RpcId<'static>)>,
-    next_rpc: u64,
+    /// `None` until it sends by JSON-RPC.
+    rpc_sends: Option<Box<RpcSends>>,
     /// Sends without answer.
     waiting: u32,
     /// The second in which sends are counted, and how many there were.
@@ -418,5 +417,17 @@ impl Outbox {
             return;
         }
         self.effects.push(Effect::Write { conn, range });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every connection has one of each. The bounds are sizes of the allocator's blocks.
+    #[test]
+    fn an_idle_connection_stays_small() {
+        let sizes = [size_of::<Conn>(), size_of::<Live>()];
+        assert!(sizes[0] <= 256 && sizes[1] <= 192, "{sizes:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! SEND and SENDACK: from a frame to a message for the channel's slot, and back
 //! (docs/protocol.md#send).
 
-use std::net::IpAddr;
+use std::{collections::VecDeque, net::IpAddr};
 
 use bytes::Bytes;
 use rand_core::RngCore as _;
@@ -35,6 +35,27 @@ const SENDS_MAX: usize = 64;
 pub(super) struct Unchecked {
     sends: Vec<Opened>,
     keys: Checks,
+}
+
+/// JSON-RPC sends of a session that wait for their result: each has a number, and the id of its request.
+#[derive(Debug, Default)]
+pub(super) struct RpcSends {
+    ids: VecDeque<(u64, RpcId<'static>)>,
+    last: u64,
+}
+
+impl RpcSends {
+    /// Gives its number, which is never 0.
+    fn add(&mut self, id: RpcId<'static>) -> u64 {
+        self.last += 1;
+        self.ids.push_back((self.last, id));
+        self.last
+    }
+
+    fn take(&mut self, number: u64) -> Option<RpcId<'static>> {
+        let place = self.ids.iter().position(|(waiting, _)| *waiting == number)?;
+        self.ids.remove(place).map(|(_, id)| id)
+    }
 }
 
 /// A SEND that was read.
@@ -128,9 +149,7 @@ pub(super) fn submit_rpc(
     let Some(live) = link.session.live_mut() else {
         return;
     };
-    live.next_rpc += 1;
-    let rpc = live.next_rpc;
-    live.rpc_ids.push_back((rpc, rpc_id));
+    let rpc = live.rpc_sends.get_or_insert_default().add(rpc_id);
     let flags = send.flags.to_bits();
     let origin = Origin::Session { session, client_seq: 0, flags, rpc };
     let mut code = live.begin_send(ctx, id, address);
@@ -271,9 +290,7 @@ impl Sessions {
             if ctx.routing.has_peers() && seq > 0 && !live.memory().has_sent(message_id) {
                 live.memory().know(message_id, ctx.now.mono_ms);
             }
-            if let Some(place) = live.rpc_ids.iter().position(|(number, _)| *number == rpc) {
-                rpc_id = live.rpc_ids.remove(place).map(|(_, id)| id);
-            }
+            rpc_id = live.rpc_sends.as_mut().and_then(|sends| sends.take(rpc));
         }
         match rpc_id {
             Some(id) => entry.link.write(ctx, true, |out| {

@@ -27,7 +27,8 @@ impl Waiting {
 pub(super) struct UnackedQueue {
     queue: VecDeque<Waiting>,
     /// Repeated enough. They are kept until they are acknowledged, or told in the end.
-    given_up: VecDeque<SharedMessage>,
+    #[expect(clippy::box_collection, reason = "few sessions have any, and each has this field")]
+    given_up: Option<Box<VecDeque<SharedMessage>>>,
     /// Bytes of content of both.
     size: usize,
 }
@@ -35,7 +36,7 @@ pub(super) struct UnackedQueue {
 impl UnackedQueue {
     /// How many wait.
     pub(super) fn count(&self) -> usize {
-        self.queue.len() + self.given_up.len()
+        self.queue.len() + self.given_up.as_ref().map_or(0, |given_up| given_up.len())
     }
 
     /// Adds one that was written just now.
@@ -47,7 +48,7 @@ impl UnackedQueue {
     /// Adds one that is not repeated any more.
     pub(super) fn give_up(&mut self, message: SharedMessage) {
         self.size += message.payload.len();
-        self.given_up.push_back(message);
+        self.given_up.get_or_insert_default().push_back(message);
     }
 
     /// The client has the message, which is given back. Unknown ids are ignored.
@@ -58,16 +59,15 @@ impl UnackedQueue {
         {
             self.queue.remove(place)?.message
         } else {
-            let place = self.given_up.iter().position(|message| message.id == message_id)?;
-            self.given_up.remove(place)?
+            let given_up = self.given_up.as_mut()?;
+            let place = given_up.iter().position(|message| message.id == message_id)?;
+            given_up.remove(place)?
         };
         self.size -= message.payload.len();
         if self.queue.is_empty() && self.queue.capacity() > 32 {
             self.queue = VecDeque::new();
         }
-        if self.given_up.is_empty() {
-            self.given_up = VecDeque::new();
-        }
+        self.given_up.take_if(|given_up| given_up.is_empty());
         Some(message)
     }
 
@@ -75,7 +75,7 @@ impl UnackedQueue {
     pub(super) fn take_all(&mut self) -> Vec<SharedMessage> {
         self.size = 0;
         let queue = std::mem::take(&mut self.queue).into_iter().map(|unacked| unacked.message);
-        std::mem::take(&mut self.given_up).into_iter().chain(queue).collect()
+        self.given_up.take().unwrap_or_default().into_iter().chain(queue).collect()
     }
 
     /// Takes out messages until the rest is within the bounds: first those that are not repeated any more, then
@@ -88,7 +88,8 @@ impl UnackedQueue {
         let (mut dropped, repeated) = (Vec::new(), self.queue.len());
         while self.count() > count_max || (self.size > size_max && self.count() > 1) {
             let oldest = || self.queue.pop_front().map(|unacked| unacked.message);
-            if let Some(message) = self.given_up.pop_front().or_else(oldest) {
+            let given_up = self.given_up.as_mut().and_then(|given_up| given_up.pop_front());
+            if let Some(message) = given_up.or_else(oldest) {
                 self.size -= message.payload.len();
                 dropped.push(message);
             }
