@@ -357,7 +357,7 @@ impl Shard {
     fn is_busy(&self) -> bool {
         self.ctx.routing.send_count() > 0
             || self.delivery.counts().1 > 0
-            || self.slots.is_busy()
+            || self.slots.is_busy(&self.ctx)
             || self.webhook.is_busy(&self.slots)
     }
 
@@ -368,6 +368,7 @@ impl Shard {
             self.sessions.wake_at_ms(),
             routing.next_deadline_ms(),
             routing.next_due_ms(),
+            self.delivery.receipts_due_ms(),
             self.store.retry_at_ms(),
             self.store.rests_at_ms(),
             self.slots.deltas_due_ms(),

@@ -170,6 +170,10 @@ impl Nodes {
         self.run();
     }
 
+    pub(crate) fn entry_count(&self, slot: SlotId) -> usize {
+        self.logs.get(&slot).map_or(0, Vec::len)
+    }
+
     pub(crate) fn slot_of(&self, id: &str) -> SlotId {
         SlotId::of(id, self.slot_count)
     }

@@ -574,3 +574,22 @@ fn killed_nodes_leave_nothing_undone() {
         assert_eq!((acks.len(), recvs.len()), (1, 8), "{acks:?} {recvs:?}");
     }
 }
+
+/// Followers hear with the next entry what is delivered. Only when none comes is one made for it.
+#[test]
+fn a_slow_chat_takes_an_entry_for_each_message_and_one_at_its_end() {
+    let mut nodes = Nodes::new(&[1, 1, 1], 3, 8);
+    let (ann, _kim) = (nodes.connect(0, "ann"), nodes.connect(1, "kim"));
+    nodes.group("g", &["ann", "kim"]);
+    nodes.send_wait(ann, "g", 2, "first");
+    nodes.advance(2_000);
+    let slot = nodes.slot_of("g");
+    let before = nodes.entry_count(slot);
+    for number in 0..10 {
+        assert_eq!(nodes.send_wait(ann, "g", 2, &number.to_string()).0, 1);
+        nodes.advance(250);
+    }
+    assert_eq!(nodes.entry_count(slot) - before, 10);
+    nodes.advance(3_000);
+    assert_eq!(nodes.entry_count(slot) - before, 11);
+}

@@ -160,11 +160,18 @@ impl Completions {
         incoming.counts.get_mut(place)
     }
 
-    /// Who is to hear which of its parcels are done: all up to a number, and some later ones.
-    pub(super) fn take_receipts(&mut self) -> Vec<(ShardAddr, u64, Vec<u64>)> {
-        let owed = std::mem::take(&mut self.owed).into_iter();
+    /// Who of those that `goes` names is to hear which of its parcels are done: all up to a number, and some later ones.
+    pub(super) fn take_receipts(
+        &mut self,
+        goes: impl Fn(ShardAddr) -> bool,
+    ) -> Vec<(ShardAddr, u64, Vec<u64>)> {
+        let owed = self.owed.extract_if(.., |to, _| goes(*to));
         let first = |to: &ShardAddr| self.parcels.get(to).map(|incoming| incoming.first);
         owed.filter_map(|(to, later)| Some((to, first(&to)?.wrapping_sub(1), later))).collect()
+    }
+
+    pub(super) fn owes_receipts(&self) -> bool {
+        !self.owed.is_empty()
     }
 
     /// The rows of a slot are others now.

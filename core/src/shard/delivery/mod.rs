@@ -16,6 +16,7 @@ mod completion;
 mod jobs;
 mod missed;
 mod parcels;
+mod receipts;
 mod slices;
 mod unrouted;
 mod went_by;
@@ -36,7 +37,7 @@ use super::{
 };
 use crate::{
     channel_info::kind::{self, is_pair},
-    envelope::{Content, Envelope, Epoch, Except, Part, Plan, Receipt},
+    envelope::{Content, Epoch, Except, Part, Plan, Receipt},
     id::{ConnId, SessionAddr, ShardAddr, SlotId, pair_of},
     map::Map,
     message::SharedMessage,
@@ -58,6 +59,8 @@ pub(crate) struct Delivery {
     found: Vec<(SessionAddr, i64)>,
     targets: Vec<ConnId>,
     pub(crate) completions: Completions,
+    /// When the receipts that this shard owes go at the latest.
+    receipts_due_ms: Option<u64>,
     /// Parcels by the shard that is to take them.
     outgoing: Map<ShardAddr, Outgoing>,
     /// For users whose slot has no leader that is known.
@@ -251,6 +254,7 @@ impl Delivery {
         match receipt {
             None => Some((content, Completion::None)),
             Some(receipt) if self.completions.take_in(&receipt) => {
+                self.hurry_receipt_of(&content);
                 Some((content, Completion::Parcel(receipt)))
             }
             Some(_) => None,
@@ -296,14 +300,6 @@ impl Delivery {
     fn is_given_back(&self, slot: SlotId, receipt: &Receipt) -> bool {
         let refused = self.refused.get(&(slot, receipt.from));
         refused.is_some_and(|epoch| receipt.epoch.is_until(*epoch))
-    }
-
-    /// Ends a step: one word to each shard whose parcels are done.
-    pub(crate) fn send_receipts(&mut self, ctx: &mut Context) {
-        let by = ctx.me();
-        for (to, number, later) in self.completions.take_receipts() {
-            ctx.send_to(to, Envelope::Delivered { by, number, later });
-        }
     }
 }
 

@@ -190,6 +190,8 @@ pub(crate) struct Slot {
     accumulated_size: usize,
     /// How many commands the last entry had: the next one gets room for as many at once.
     proposed_count: usize,
+    /// From when on no next entry is expected that tells followers what is delivered.
+    quiet_ms: u64,
     proposals: VecDeque<Proposal>,
     next_proposal: u64,
     held: BTreeMap<u64, Held>,
@@ -222,6 +224,7 @@ impl Slot {
             accumulator: Batch::default(),
             accumulated_size: 0,
             proposed_count: 0,
+            quiet_ms: 0,
             proposals: VecDeque::new(),
             next_proposal: 0,
             held: BTreeMap::new(),
@@ -328,9 +331,12 @@ impl Slots {
     }
 
     /// Whether anything must be looked after though nothing happens.
-    pub(crate) fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self, ctx: &Context) -> bool {
         self.by_id.values().any(|slot| {
-            !slot.proposals.is_empty() || !slot.sending.is_empty() || !slot.taken.is_empty()
+            !slot.proposals.is_empty()
+                || !slot.sending.is_empty()
+                || !slot.taken.is_empty()
+                || ctx.now.mono_ms < slot.quiet_ms
         })
     }
 

@@ -276,7 +276,9 @@ impl Slots {
                 })
                 .collect();
             // Nothing else goes to the followers that could take the word along.
-            let is_quiet = state.proposals.is_empty() && state.accumulator.commands.is_empty();
+            let is_quiet = state.proposals.is_empty()
+                && state.accumulator.commands.is_empty()
+                && state.quiet_ms <= now;
             if has_peers
                 && is_quiet
                 && let Some(index) = delivered(slot, state.applied)

@@ -16,6 +16,9 @@ use crate::{
 /// Entries of one slot that may be under way when another is full (ARCHITECTURE.md#the-life-of-a-message).
 const FULL_PROPOSALS_MAX: usize = 4;
 
+/// After so long without an entry, followers get one only to hear what is delivered.
+const QUIET_MS: u64 = 400;
+
 impl Slots {
     /// Puts commands into the slot's accumulator; all or, when it is full or does not lead, none. Whether it
     /// did.
@@ -139,10 +142,11 @@ impl Slots {
         self.deltas.waiting.swap_remove(&slot);
         let mut batch = std::mem::take(&mut state.accumulator);
         state.accumulated_size = 0;
-        if ctx.routing.has_peers()
-            && let Some(index) = delivered(slot, state.applied)
-        {
-            batch.push(Command::Delivered { index });
+        if ctx.routing.has_peers() {
+            state.quiet_ms = ctx.now.mono_ms + QUIET_MS;
+            if let Some(index) = delivered(slot, state.applied) {
+                batch.push(Command::Delivered { index });
+            }
         }
         if let Some((up_to, total)) = state.notices_done.take() {
             batch.push(Command::NoticesDone { up_to, total });

@@ -1,0 +1,134 @@
+//! When a shard says that parcels have done their work. Nobody waits for the receipt of a message, and alone it would wake
+//! another shard: so it goes with the next envelope for that one.
+
+use super::Delivery;
+use crate::{
+    effect::{Effect, Place},
+    envelope::{Content, Envelope},
+    id::ShardAddr,
+    shard::context::Context,
+};
+
+/// A receipt waits so long for company. Meanwhile its message counts as not delivered, and a new leader delivers it again.
+const WAIT_MS: u64 = 100;
+/// In a step with more effects receipts cost little beside them, and all go.
+const FEW: usize = 32;
+
+impl Delivery {
+    /// A parcel has come. Who tells sessions of a change has a caller that waits, or deliveries.
+    pub(super) fn hurry_receipt_of(&mut self, content: &Content) {
+        match content {
+            Content::Deliver { .. } | Content::FanOut { .. } | Content::Push { .. } => {}
+            Content::Kick { .. }
+            | Content::EndSessions { .. }
+            | Content::SendBan { .. }
+            | Content::Systems { .. }
+            | Content::DeviceNamed { .. } => self.receipts_due_ms = Some(0),
+        }
+    }
+
+    /// Ends a step: tells other shards which of their parcels have done their work.
+    pub(crate) fn send_receipts(&mut self, ctx: &mut Context) {
+        let (by, now_ms) = (ctx.me(), ctx.now.mono_ms);
+        let due_ms = self.receipts_due_ms.unwrap_or(now_ms + WAIT_MS);
+        let all_go = due_ms <= now_ms || ctx.draining || ctx.out.effects.len() > FEW;
+        let goes = |to| all_go || to == by || gets_envelope(ctx, to);
+        for (to, number, later) in self.completions.take_receipts(goes) {
+            ctx.send_to(to, Envelope::Delivered { by, number, later });
+        }
+        self.receipts_due_ms = self.completions.owes_receipts().then_some(due_ms);
+    }
+
+    /// When receipts go alone.
+    pub(crate) fn receipts_due_ms(&self) -> Option<u64> {
+        self.receipts_due_ms
+    }
+}
+
+/// Whether this step sends a shard something.
+fn gets_envelope(ctx: &Context, shard: ShardAddr) -> bool {
+    ctx.out.effects.iter().any(|effect| {
+        if let Effect::Forward { to, place, .. } = effect {
+            match place {
+                Place::Shard(id) => (*to, *id) == (shard.node, shard.shard),
+                Place::Slot(slot) => ctx.routing.shard_of(*slot) == Some(shard),
+            }
+        } else {
+            let is_here = shard.node == ctx.settings.node;
+            matches!(effect, Effect::Send { to, .. } if is_here && *to == shard.shard)
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::{
+        envelope::{Epoch, Receipt},
+        id::{ConnId, NodeId, ShardId},
+        message::Message,
+        settings::Settings,
+    };
+
+    const SENDER: ShardAddr = ShardAddr { node: NodeId(77), shard: ShardId(1) };
+
+    /// A shard that has done what a parcel was for.
+    fn after(content: Content) -> (Context, Delivery) {
+        let mut ctx = Context::new(ShardId(0), Arc::new(Settings::default()), [0; 32]);
+        let mut delivery = Delivery::default();
+        let epoch = Epoch { incarnation: 1, count: 0 };
+        let receipt = Receipt { from: SENDER, epoch, begin: 5, number: 5 };
+        if let Some((_, completion)) = delivery.take_parcel(&ctx, Some(receipt), content) {
+            delivery.completions.release(&mut ctx, completion);
+        }
+        (ctx, delivery)
+    }
+
+    fn push() -> Content {
+        Content::Push { message: Arc::new(Message::example()), conns: Vec::new() }
+    }
+
+    /// Ends a step. Whether the receipt went.
+    fn goes(ctx: &mut Context, delivery: &mut Delivery) -> bool {
+        delivery.send_receipts(ctx);
+        std::mem::take(&mut ctx.out.effects).iter().any(|effect| {
+            matches!(
+                effect,
+                Effect::Forward { envelope: Envelope::Delivered { number: 5, .. }, .. }
+            )
+        })
+    }
+
+    #[test]
+    fn a_receipt_goes_with_an_envelope_for_its_shard() {
+        let (mut ctx, mut delivery) = after(push());
+        for (shard, is_company) in [(ShardId(0), false), (SENDER.shard, true)] {
+            ctx.send_to(ShardAddr { shard, ..SENDER }, Envelope::Resumed { from: ctx.me() });
+            assert_eq!(goes(&mut ctx, &mut delivery), is_company);
+        }
+        assert_eq!(delivery.receipts_due_ms(), None);
+    }
+
+    #[test]
+    fn a_receipt_goes_alone_when_it_has_waited() {
+        let (mut ctx, mut delivery) = after(push());
+        for now_ms in [0, WAIT_MS - 1] {
+            ctx.now.mono_ms = now_ms;
+            assert!(!goes(&mut ctx, &mut delivery));
+            assert_eq!(delivery.receipts_due_ms(), Some(WAIT_MS));
+        }
+        ctx.now.mono_ms = WAIT_MS;
+        assert!(goes(&mut ctx, &mut delivery));
+    }
+
+    #[test]
+    fn a_receipt_goes_at_once_for_a_change_and_in_a_drain() {
+        let (mut ctx, mut delivery) = after(Content::SendBan { conn: ConnId(1), banned: true });
+        assert!(goes(&mut ctx, &mut delivery));
+        let (mut ctx, mut delivery) = after(push());
+        ctx.draining = true;
+        assert!(goes(&mut ctx, &mut delivery));
+    }
+}
