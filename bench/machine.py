@@ -61,8 +61,8 @@ def source() -> str:
 class Busy:
     """How busy the machine is with something else than a server and what is run meanwhile."""
 
-    def __init__(self, pid: int) -> None:
-        self.pid = pid
+    def __init__(self, pids: list[int]) -> None:
+        self.pids = pids
         self.began = time.monotonic()
         self.before = self.look()
 
@@ -70,7 +70,8 @@ class Busy:
         ticks = os.sysconf("SC_CLK_TCK")
         # user, nice, system, idle, iowait, irq, softirq, steal
         spent = [int(n) for n in pathlib.Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]]
-        server = pathlib.Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()[11:13]
+        stats = (pathlib.Path(f"/proc/{pid}/stat").read_text() for pid in self.pids)
+        server = [n for stat in stats for n in stat.rpartition(")")[2].split()[11:13]]
         children = resource.getrusage(resource.RUSAGE_CHILDREN)
         own = children.ru_utime + children.ru_stime
         return (sum(spent) - spent[3] - spent[4] - sum(map(int, server))) / ticks - own

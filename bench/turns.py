@@ -5,9 +5,9 @@
       "v2.2.5=wukongim --config=none.yaml --ignoreMissingConfig=true" \\
       NATS=nats:nats-server Centrifugo=centrifugo:centrifugo
 
-Each server starts on an empty directory, a CPU of its own and free ports; `jindou bench` has the next CPU. Servers of
-another kind, `nats:` and `centrifugo:`, only take part in fan-out. Prints tables: medians, with their range in
-brackets, and how much CPU others take for what the first server does.
+Each server starts on an empty directory, a CPU of its own and free ports; `jindou bench` has the next CPU. Three nodes
+share both CPUs with it. Servers of another kind, `nats:` and `centrifugo:`, only take part in fan-out. Prints tables:
+medians, with their range in brackets, and how much CPU others take for what the first server does.
 
 --json keeps what each round has shown. --page puts the tables of that file between the two comments of a page; without
 a server it does only that.
@@ -47,6 +47,7 @@ class Load(NamedTuple):
     door: str = "tcp"
     # Settings of the server.
     settings: dict[str, str] | None = None
+    node_count: int = 1
 
 
 LOADS = {
@@ -85,6 +86,13 @@ LOADS = {
     "commands": Load("`/message/sync`, 50 commands, 32 at once", "requests commands -n 32 --warmup 1s --duration 4s"),
     "storm": Load("1,000 come back at once, 5 messages missed each", "storm -n 1000"),
     "streams": Load("20 answers written word by word", "streams -n 20 --every 20ms --duration 5s"),
+    "three": Load("three nodes, 200 connections × 4", "send -n 200 -k 4 --warmup 3s --duration 6s", node_count=3),
+    "three-one": Load("three nodes, one send alone", "send -n 1 -k 1 --warmup 2s --duration 5s", node_count=3),
+    "three-200": Load(
+        "three nodes, 200 sends a second from 100 connections",
+        "send -n 100 --rate 200 --arrivals poisson --warmup 2s --duration 8s",
+        node_count=3,
+    ),
 }
 # Loads of servers of another kind, too.
 FANOUT = ("group32", "group1")
@@ -136,30 +144,44 @@ def free_ports(count: int) -> list[int]:
     sys.exit("no port is free")
 
 
+class Node(NamedTuple):
+    settings: dict[str, str]
+    # Where it answers once it serves.
+    answers: str
+
+
 class Start(NamedTuple):
     """What starts a server on free ports."""
 
     command: list[str]
-    settings: dict[str, str]
-    # Where it answers once it serves.
-    answers: str
+    nodes: list[Node]
     # What tells `jindou bench` where it is.
     words: list[str]
 
 
 def prepare(server: Server, load: Load) -> Start:
-    ports = dict(zip(DOORS, free_ports(len(DOORS)), strict=True))
-    here = f"127.0.0.1:{ports['tcp']}"
+    free = iter(free_ports(len(DOORS) * load.node_count))
+    places = [{door: f"127.0.0.1:{next(free)}" for door in DOORS} for _ in range(load.node_count)]
+    here = places[0]["tcp"]
+    port = here.partition(":")[2]
     if server.kind == "nats":
-        command = [*server.command, "-a", "127.0.0.1", "-p", str(ports["tcp"])]
-        return Start(command, {}, here, ["--target", f"nats://{here}"])
+        return Start([*server.command, "-a", "127.0.0.1", "-p", port], [Node({}, here)], ["--target", f"nats://{here}"])
     if server.kind == "centrifugo":
-        port = {"CENTRIFUGO_HTTP_SERVER_PORT": str(ports["tcp"])}
-        return Start(server.command, port, here, ["--target", f"centrifugo://{here}"])
-    settings = {name: f"{scheme}127.0.0.1:{ports[door]}" for door, (name, scheme) in DOORS.items()}
-    api = f"http://127.0.0.1:{ports['http']}"
-    words = ["--target", f"{load.door}://127.0.0.1:{ports[load.door]}", "--http", api]
-    return Start(server.command, {**settings, **(load.settings or {})}, f"{api}/health", words)
+        node = Node({"CENTRIFUGO_HTTP_SERVER_PORT": port}, here)
+        return Start(server.command, [node], ["--target", f"centrifugo://{here}"])
+    nodes = []
+    for number, doors in enumerate(places, 1):
+        settings = {name: scheme + doors[door] for door, (name, scheme) in DOORS.items()} | (load.settings or {})
+        if len(places) > 1:
+            settings |= {
+                "WK_CLUSTER_NODEID": str(number),
+                "WK_CLUSTER_APIURL": f"http://{doors['http']}",
+                "WK_CLUSTER_SERVERADDR": doors["cluster"],
+                "WK_CLUSTER_INITNODES": " ".join(f"{n}@{other['cluster']}" for n, other in enumerate(places, 1)),
+            }
+        nodes.append(Node(settings, f"http://{doors['http']}/health"))
+    target = f"{load.door}://" + ",".join(doors[load.door] for doors in places)
+    return Start(server.command, nodes, ["--target", target, "--http", f"http://{places[0]['http']}"])
 
 
 def is_healthy(answers: str) -> bool:
@@ -177,28 +199,35 @@ def is_healthy(answers: str) -> bool:
 
 
 @contextmanager
-def serving(start: Start) -> Iterator[int]:
-    """A server on the first CPU and an empty directory; its process."""
-    command = start.command
-    with tempfile.TemporaryDirectory() as folder:
-        root = pathlib.Path(folder)
-        env = {**os.environ, **SETTINGS, **start.settings, "WK_ROOTDIR": str(root / "data")}
-        with (root / "log").open("wb") as log:
-            process = subprocess.Popen(["taskset", "-c", "0", *command], env=env, cwd=root, stdout=log, stderr=log)
-            try:
-                until = time.monotonic() + START_TIME_MAX
-                while not is_healthy(start.answers):
-                    if process.poll() is not None or time.monotonic() > until:
-                        told = (root / "log").read_text(errors="replace")[-2000:]
-                        sys.exit(f"{command[0]} does not serve:\n{told}")
-                    time.sleep(0.1)
-                time.sleep(SETTLE_TIME)
-                if process.poll() is not None:
-                    sys.exit(f"{command[0]} has ended")
-                yield process.pid
-            finally:
+def serving(start: Start) -> Iterator[list[int]]:
+    """A server on empty directories; the processes of its nodes."""
+    program = start.command[0]
+    command = ["taskset", "-c", "0" if len(start.nodes) == 1 else "0,1", *start.command]
+    processes: list[subprocess.Popen[bytes]] = []
+    with tempfile.TemporaryDirectory() as folder, pathlib.Path(folder, "log").open("ab") as log:
+        try:
+            for number, node in enumerate(start.nodes):
+                env = {**os.environ, **SETTINGS, **node.settings, "WK_ROOTDIR": f"{folder}/{number}"}
+                processes.append(subprocess.Popen(command, env=env, cwd=folder, stdout=log, stderr=log))
+            until = time.monotonic() + START_TIME_MAX
+            while not all(is_healthy(node.answers) for node in start.nodes):
+                if has_one_ended(processes) or time.monotonic() > until:
+                    told = pathlib.Path(log.name).read_text(errors="replace")[-2000:]
+                    sys.exit(f"{program} does not serve:\n{told}")
+                time.sleep(0.1)
+            time.sleep(SETTLE_TIME * len(start.nodes))
+            if has_one_ended(processes):
+                sys.exit(f"{program} has ended")
+            yield [process.pid for process in processes]
+        finally:
+            for process in processes:
                 process.terminate()
+            for process in processes:
                 process.wait()
+
+
+def has_one_ended(processes: list[subprocess.Popen[bytes]]) -> bool:
+    return any(process.poll() is not None for process in processes)
 
 
 def read(report: dict[str, Any]) -> dict[str, Any]:
@@ -212,7 +241,7 @@ def read(report: dict[str, Any]) -> dict[str, Any]:
     latency = next(report[name] for name in names if name in report)
     return {
         "unit": unit,
-        "server_us": round(report["processes"][0][key], 2),
+        "server_us": round(sum(process[key] for process in report["processes"]), 2),
         "generator_us": round(report["generator"][key], 2),
         "per_s": round(rate, 1),
         "p50_ms": round(latency["p50_us"] / 1e3, 3),
@@ -223,10 +252,10 @@ def read(report: dict[str, Any]) -> dict[str, Any]:
 
 def measure(bench: str, server: Server, load: Load) -> dict[str, Any]:
     start = prepare(server, load)
-    with serving(start) as pid, tempfile.NamedTemporaryFile() as report:
+    with serving(start) as pids, tempfile.NamedTemporaryFile() as report:
         words = ["taskset", "-c", "1", bench, "bench", *shlex.split(load.words), *start.words]
-        words += ["--pin", "1", "--pid", str(pid), "--json", report.name]
-        busy = machine.Busy(pid)
+        words += ["--pin", "1", *(f"--pid={pid}" for pid in pids), "--json", report.name]
+        busy = machine.Busy(pids)
         done = subprocess.run(words, capture_output=True, text=True, check=False)
         others = busy.others()
         # Whoever loses or doubles messages is told so, and measured all the same.

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Makes the program that packages ship, and prints its path. The load tests have shown what it runs: first to the compiler (a
-# profile-guided build), then to BOLT, which puts that side by side. Needs rustup, Python and LLVM's BOLT.
+# Makes the program that packages ship, and prints its path. The load tests have shown what it runs, alone and as three nodes:
+# first to the compiler (a profile-guided build), then to BOLT, which puts that side by side. What they do not run is made small
+# instead of fast. Needs rustup, Python and LLVM's BOLT.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 bolt=$(dirname "$(printf '%s\n' /usr/lib/llvm-*/bin/llvm-bolt | sort -V | tail -n 1)")
