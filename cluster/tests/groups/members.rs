@@ -209,6 +209,7 @@ fn a_disk_that_has_gone_back_gets_no_vote_by_making_the_groups_of_its_cluster_ag
         let old = leader % 3 + 1;
         let groups = cluster.nodes[&old].groups.clone();
         groups.distrust().await.unwrap();
+        cluster.nodes[&leader].groups.peer(NodeId(old), true);
         // What it is given until then may be lost.
         until("refused", || cluster.status(leader).unwrap().term > before).await;
         let members = (1..=3).map(member).collect();
