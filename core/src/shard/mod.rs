@@ -357,7 +357,7 @@ impl Shard {
     fn is_busy(&self) -> bool {
         self.ctx.routing.send_count() > 0
             || self.delivery.counts().1 > 0
-            || self.slots.is_busy(&self.ctx)
+            || self.slots.is_busy(self.next_housekeeping_ms.saturating_sub(HOUSEKEEPING_MS))
             || self.webhook.is_busy(&self.slots)
     }
 

@@ -25,6 +25,8 @@ pub(crate) struct Completions {
     parcels: Map<ShardAddr, Incoming>,
     /// Whom this shard owes word that parcels are done, and of which that are not the first ones.
     owed: Map<ShardAddr, Vec<u64>>,
+    /// Parcels that were done since nothing was owed.
+    owed_count: usize,
     /// What waits until other shards have ended sessions.
     pub(super) endings: Endings,
 }
@@ -117,6 +119,7 @@ impl Completions {
         if *count > 0 {
             return;
         }
+        self.owed_count += 1;
         let owed = self.owed.entry(receipt.from).or_default();
         let Some(incoming) = self.parcels.get_mut(&receipt.from) else {
             return;
@@ -167,11 +170,18 @@ impl Completions {
     ) -> Vec<(ShardAddr, u64, Vec<u64>)> {
         let owed = self.owed.extract_if(.., |to, _| goes(*to));
         let first = |to: &ShardAddr| self.parcels.get(to).map(|incoming| incoming.first);
-        owed.filter_map(|(to, later)| Some((to, first(&to)?.wrapping_sub(1), later))).collect()
+        let receipts =
+            owed.filter_map(|(to, later)| Some((to, first(&to)?.wrapping_sub(1), later)));
+        let receipts = receipts.collect();
+        if self.owed.is_empty() {
+            self.owed_count = 0;
+        }
+        receipts
     }
 
-    pub(super) fn owes_receipts(&self) -> bool {
-        !self.owed.is_empty()
+    /// For so many parcels at most a receipt is owed; 0: for none.
+    pub(super) fn owed_count(&self) -> usize {
+        self.owed_count
     }
 
     /// The rows of a slot are others now.

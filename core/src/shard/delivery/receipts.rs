@@ -1,4 +1,4 @@
-//! When a shard says that parcels have done their work. Nobody waits for the receipt of a message, and alone it would wake
+//! When a shard says that parcels have done their work. No client waits for the receipt of a message, and alone it would wake
 //! another shard: so it goes with the next envelope for that one.
 
 use super::Delivery;
@@ -9,13 +9,15 @@ use crate::{
     shard::context::Context,
 };
 
-/// A receipt waits so long for company. Meanwhile its message counts as not delivered, and a new leader delivers it again.
+/// A receipt waits so long for company, at each hop. Meanwhile a new leader would deliver its message again, and the node that
+/// sent it does not stop.
 const WAIT_MS: u64 = 100;
-/// In a step with more effects receipts cost little beside them, and all go.
+/// With more parcels done all receipts go: a session must still know what is delivered again, and remembers 256 channels or
+/// messages without a seq. They go with more effects in a step, too, beside which they cost little.
 const FEW: usize = 32;
 
 impl Delivery {
-    /// A parcel has come. Who tells sessions of a change has a caller that waits, or deliveries.
+    /// A parcel has come. The receipt of anything but a message goes at once: a caller or a delivery may wait for it.
     pub(super) fn hurry_receipt_of(&mut self, content: &Content) {
         match content {
             Content::Deliver { .. } | Content::FanOut { .. } | Content::Push { .. } => {}
@@ -31,12 +33,13 @@ impl Delivery {
     pub(crate) fn send_receipts(&mut self, ctx: &mut Context) {
         let (by, now_ms) = (ctx.me(), ctx.now.mono_ms);
         let due_ms = self.receipts_due_ms.unwrap_or(now_ms + WAIT_MS);
-        let all_go = due_ms <= now_ms || ctx.draining || ctx.out.effects.len() > FEW;
+        let are_many = self.completions.owed_count().max(ctx.out.effects.len()) > FEW;
+        let all_go = due_ms <= now_ms || ctx.draining || are_many;
         let goes = |to| all_go || to == by || gets_envelope(ctx, to);
         for (to, number, later) in self.completions.take_receipts(goes) {
             ctx.send_to(to, Envelope::Delivered { by, number, later });
         }
-        self.receipts_due_ms = self.completions.owes_receipts().then_some(due_ms);
+        self.receipts_due_ms = (self.completions.owed_count() > 0).then_some(due_ms);
     }
 
     /// When receipts go alone.
@@ -78,12 +81,16 @@ mod tests {
     fn after(content: Content) -> (Context, Delivery) {
         let mut ctx = Context::new(ShardId(0), Arc::new(Settings::default()), [0; 32]);
         let mut delivery = Delivery::default();
-        let epoch = Epoch { incarnation: 1, count: 0 };
-        let receipt = Receipt { from: SENDER, epoch, begin: 5, number: 5 };
-        if let Some((_, completion)) = delivery.take_parcel(&ctx, Some(receipt), content) {
-            delivery.completions.release(&mut ctx, completion);
-        }
+        take(&mut ctx, &mut delivery, 5, content);
         (ctx, delivery)
+    }
+
+    fn take(ctx: &mut Context, delivery: &mut Delivery, number: u64, content: Content) {
+        let epoch = Epoch { incarnation: 1, count: 0 };
+        let receipt = Receipt { from: SENDER, epoch, begin: 5, number };
+        if let Some((_, completion)) = delivery.take_parcel(ctx, Some(receipt), content) {
+            delivery.completions.release(ctx, completion);
+        }
     }
 
     fn push() -> Content {
@@ -94,10 +101,7 @@ mod tests {
     fn goes(ctx: &mut Context, delivery: &mut Delivery) -> bool {
         delivery.send_receipts(ctx);
         std::mem::take(&mut ctx.out.effects).iter().any(|effect| {
-            matches!(
-                effect,
-                Effect::Forward { envelope: Envelope::Delivered { number: 5, .. }, .. }
-            )
+            matches!(effect, Effect::Forward { envelope: Envelope::Delivered { .. }, .. })
         })
     }
 
@@ -121,6 +125,17 @@ mod tests {
         }
         ctx.now.mono_ms = WAIT_MS;
         assert!(goes(&mut ctx, &mut delivery));
+    }
+
+    /// Each step is small, and time stands still.
+    #[test]
+    fn receipts_go_before_sessions_forget_what_would_come_again() {
+        let (mut ctx, mut delivery) = after(push());
+        let went = (6..105).filter(|number| {
+            take(&mut ctx, &mut delivery, *number, push());
+            goes(&mut ctx, &mut delivery)
+        });
+        assert_eq!(went.collect::<Vec<_>>(), [37, 70, 103]);
     }
 
     #[test]

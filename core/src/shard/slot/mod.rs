@@ -331,12 +331,12 @@ impl Slots {
     }
 
     /// Whether anything must be looked after though nothing happens.
-    pub(crate) fn is_busy(&self, ctx: &Context) -> bool {
+    pub(crate) fn is_busy(&self, looked_ms: u64) -> bool {
         self.by_id.values().any(|slot| {
             !slot.proposals.is_empty()
                 || !slot.sending.is_empty()
                 || !slot.taken.is_empty()
-                || ctx.now.mono_ms < slot.quiet_ms
+                || looked_ms < slot.quiet_ms
         })
     }
 
