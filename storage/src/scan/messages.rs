@@ -2,7 +2,8 @@
 //!
 //! Nothing is kept in the order of message ids across channels. A search over all of them goes from
 //! channel to channel and reads in each only what can still be among the best: within a channel ids
-//! grow with the seq, but for those of sends that were under way at the same time.
+//! grow with the seq, but for those of sends that were under way at the same time. One id is not sought that way:
+//! hints know its seq.
 
 use std::ops::Bound;
 
@@ -42,7 +43,7 @@ pub(super) fn of_channel(
 ) -> Result<ScanPage> {
     let empty = ScanPage { rows: ScanRows::Messages(Vec::new()), next: None };
     if wanted.filter.id.is_some() {
-        let mut search = Search::new(page, (i64::MIN, i64::MAX), wanted, 1);
+        let mut search = Search::new(page, (i64::MIN, i64::MAX), wanted, 1)?;
         search.channel(channel, None)?;
         search.found.retain(|message| (first..=last).contains(&message.seq));
         return Ok(ScanPage { rows: ScanRows::Messages(search.found), next: None });
@@ -85,7 +86,7 @@ pub(super) fn page(
     wanted: &Wanted<'_>,
     count_max: usize,
 ) -> Result<ScanPage> {
-    let mut search = Search::new(page, between, wanted, count_max);
+    let mut search = Search::new(page, between, wanted, count_max)?;
     let slot = page.slot.0.to_be_bytes();
     let next = match page.cursor(&slot)? {
         Some(after) => {
@@ -95,6 +96,7 @@ pub(super) fn page(
                 None => search.channels(Bound::Excluded(last_key(page, &channel)?))?,
             }
         }
+        None if search.seqs.as_ref().is_some_and(Vec::is_empty) => None,
         None => search.channels(Bound::Included(slot.to_vec()))?,
     };
     Ok(ScanPage { rows: ScanRows::Messages(search.found), next: next.map(Bytes::from) })
@@ -107,6 +109,8 @@ struct Search<'a> {
     /// Only what lies between can be among the best.
     above: i64,
     below: i64,
+    /// Where one id is wanted: at which seqs it may stand.
+    seqs: Option<Vec<u64>>,
     /// The best so far, in order.
     found: Vec<SharedMessage>,
     budget: Budget,
@@ -118,17 +122,10 @@ impl<'a> Search<'a> {
         (above, below): (i64, i64),
         wanted: &'a Wanted<'a>,
         count_max: usize,
-    ) -> Self {
-        let id = wanted.filter.id;
-        Self {
-            page,
-            wanted,
-            count_max,
-            above: above.max(id.map_or(i64::MIN, |id| id.saturating_sub(1))),
-            below: below.min(id.map_or(i64::MAX, |id| id.saturating_add(1))),
-            found: Vec::new(),
-            budget: Budget::new(usize::MAX),
-        }
+    ) -> Result<Self> {
+        let seqs = wanted.filter.id.map(|id| page.source.seqs_of(page.slot, id)).transpose()?;
+        let budget = Budget::new(usize::MAX);
+        Ok(Self { page, wanted, count_max, above, below, seqs, found: Vec::new(), budget })
     }
 
     /// All channels from a key on. Gives the key to go on after.
@@ -156,6 +153,12 @@ impl<'a> Search<'a> {
     /// One channel, after a seq if there is one. Gives where it stopped before it was through.
     fn channel(&mut self, channel: &ChannelId, after: Option<u64>) -> Result<Option<Vec<u8>>> {
         self.budget.look(SEEK_COST);
+        if let Some(seqs) = self.seqs.clone() {
+            // A channel that a page has ended with was looked at.
+            return self
+                .look_at(channel, seqs.into_iter().filter(|_| after.is_none()))
+                .map(|()| None);
+        }
         let filter = self.wanted.filter;
         let Some(sent) = last_of_sender(self.page, channel, filter)? else { return Ok(None) };
         let Some(ends) = self.ends(channel)? else { return Ok(None) };
@@ -198,6 +201,20 @@ impl<'a> Search<'a> {
             }
         }
         Ok(None)
+    }
+
+    /// Single messages of a channel.
+    fn look_at(&mut self, channel: &ChannelId, seqs: impl Iterator<Item = u64>) -> Result<()> {
+        for seq in seqs {
+            let key = message::key(self.page.slot, channel, seq)?;
+            let Some(value) = self.page.source.value(Table::Message, &key)? else { continue };
+            let message = message::decode(channel, seq, &value)?;
+            let is_between = self.above < message.id && message.id < self.below;
+            if is_between && self.wanted.filter.takes(&message) {
+                self.keep(message);
+            }
+        }
+        Ok(())
     }
 
     /// A key of a channel from which nothing of it is passed over.

@@ -53,6 +53,8 @@ pub(crate) trait Source {
     fn rows(&self, table: Table, range: KeyRange) -> RowsOf<'_>;
     /// One value.
     fn value(&self, table: Table, key: &[u8]) -> Result<Option<UserValue>>;
+    /// The seqs at which a message of this id may stand, in whichever channel.
+    fn seqs_of(&self, slot: SlotId, id: i64) -> Result<Vec<u64>>;
 }
 
 /// A page of a search.

@@ -48,9 +48,14 @@ pub(super) fn get(
     keyspace: &Keyspace,
     key: &[u8],
 ) -> Result<Option<UserValue>, StorageError> {
-    let rows = holder(view, keyspace, key).into_iter().flat_map(singly);
-    let mut rows = rows.filter(|row| row.as_ref().map_or(true, |(found, _)| **found == *key));
-    Ok(rows.next().transpose()?.map(|(_, value)| value))
+    let Some(row) = holder(view, keyspace, key) else { return Ok(None) };
+    let (found, value) = row.into_inner().map_err(read_error)?;
+    let Some(run) = run::decode(&found, &value)? else {
+        return Ok((*found == *key).then_some(value));
+    };
+    let number = message::seq_of(key)?.checked_sub(run.first);
+    let place = number.and_then(|number| run.places.into_iter().nth(number.try_into().ok()?));
+    Ok(place.and_then(|place| value.get(place)).map(UserValue::from))
 }
 
 /// The row that has a message, if any has: the first of its channel from its key on.

@@ -484,6 +484,11 @@ impl Source for Reader {
         }
         self.snapshot.get(self.keyspace(table), key).map_err(read_error)
     }
+
+    fn seqs_of(&self, slot: SlotId, id: i64) -> Result<Vec<u64>> {
+        let hints = self.tables.lookups.find(&self.snapshot, vec![lookup::of_id(slot, id)])?;
+        Ok(hints.iter().map(|hint| hint.seq).collect())
+    }
 }
 
 fn collect(

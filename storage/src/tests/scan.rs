@@ -330,6 +330,25 @@ fn a_foreign_cursor_is_refused() {
     });
 }
 
+/// On a busy node a send may be overtaken by hundreds.
+#[test]
+fn a_message_is_found_by_id_however_far_from_its_place_it_stands() {
+    on_both(|state, client| {
+        let id_of = |seq: u64| if seq == 900 { 15 } else { seq.cast_signed() * 10 };
+        let rows = (1..=1_000).map(|seq| Row::Message(message("g", seq, id_of(seq), "ann", b"")));
+        write(state, client, 1, rows.collect());
+        let filter = MessageFilter { id: Some(15), ..MessageFilter::default() };
+        let (channel, newest_first) = (ChannelId::new("g", 2), true);
+        for what in [
+            ScanOf::Messages { above: 0, below: i64::MAX, newest_first, filter: filter.clone() },
+            ScanOf::ChannelMessages { channel, first: 1, last: u64::MAX, newest_first, filter },
+        ] {
+            let found = vec![message("g", 900, 15, "ann", b"")];
+            assert_eq!(pages(state, client, &what, 20), [ScanRows::Messages(found)]);
+        }
+    });
+}
+
 /// What a search over all channels must find, from all messages.
 fn expected(
     all: &[SharedMessage],

@@ -158,4 +158,16 @@ impl Source for RawRows {
     fn value(&self, table: Table, key: &[u8]) -> Result<Option<UserValue>, StorageError> {
         Ok(self.0.get(&(table, key.to_vec())).map(|value| value.as_slice().into()))
     }
+
+    fn seqs_of(&self, slot: SlotId, id: i64) -> Result<Vec<u64>, StorageError> {
+        let mut seqs = Vec::new();
+        for row in self.rows(Table::Message, KeyRange::of(&slot.0.to_be_bytes())) {
+            let (key, value) = row?;
+            let (_, channel, seq) = keyspace::message::parse_key(&key)?;
+            if keyspace::message::decode(&channel, seq, &value)?.id == id {
+                seqs.push(seq);
+            }
+        }
+        Ok(seqs)
+    }
 }
