@@ -68,6 +68,13 @@ impl Nodes {
         self.say(client, &json!({"method": "send", "id": number, "params": params}));
     }
 
+    /// A message to a group that is not stored, and so has no seq.
+    pub(crate) fn send_unstored(&mut self, client: Client, group: &str, number: &str) {
+        let params = json!({"channelId": group, "channelType": 2, "clientMsgNo": number,
+                            "payload": "aGk=", "header": {"noPersist": true}});
+        self.say(client, &json!({"method": "send", "id": number, "params": params}));
+    }
+
     /// What came since the last call; every RECV is acknowledged.
     pub(crate) fn heard(&mut self, client: Client) -> Vec<Value> {
         let bytes = self.outputs.remove(&client).unwrap_or_default();

@@ -463,3 +463,28 @@ fn a_send_ban_is_answered_when_the_sessions_know_of_it() {
         assert_eq!(nodes.send_wait(ann, "kim", 1, &reason.to_string()).0, reason);
     }
 }
+
+/// What has no receipt goes to the next home again. It must be no more than a session remembers.
+#[test]
+fn g8_a_home_that_moves_in_a_flood_doubles_no_message_without_a_seq() {
+    let mut nodes = Nodes::new(&[1, 1, 1], 3, 8);
+    let (ann, kim) = (nodes.connect(0, "ann"), nodes.connect(2, "kim"));
+    let home = nodes.slot_of("kim");
+    let group = (0..).map(|n| format!("g{n}")).find(|id| nodes.slot_of(id) != home).unwrap();
+    nodes.group(&group, &["ann", "kim"]);
+    nodes.lead(nodes.slot_of(&group), 0);
+    nodes.lead(nodes.slot_of("ann"), 0);
+    nodes.lead(home, 1);
+    nodes.advance(2_000);
+    let mut count = 0;
+    for number in 0..600 {
+        nodes.send_unstored(ann, &group, &number.to_string());
+        nodes.run();
+        count += nodes.listen(kim).1.len();
+    }
+    assert_eq!(count, 600);
+    nodes.lead(home, 0);
+    nodes.advance(2_000);
+    assert_eq!(nodes.listen(kim).1.len(), 0);
+    assert!(!nodes.closed.contains(&kim));
+}

@@ -34,7 +34,7 @@ fn is_answered_only_then(nodes: &mut Nodes, slot: SlotId, request: &Request) {
 }
 
 #[test]
-fn a_send_ban_waits_for_the_shard_of_a_session() {
+fn g7_a_send_ban_waits_for_the_shard_of_a_session() {
     for mut nodes in both() {
         let slot = nodes.slot_of("ann");
         let sessions = [nodes.connect_as(0, "ann", "one"), nodes.connect_as(0, "ann", "two")];
@@ -53,7 +53,7 @@ fn a_send_ban_waits_for_the_shard_of_a_session() {
 }
 
 #[test]
-fn a_system_account_waits_for_every_shard() {
+fn g7_a_system_account_waits_for_every_shard() {
     for mut nodes in both() {
         let request = Request::ChangeSystems { add: true, uids: vec!["boss".into()] };
         is_answered_only_then(&mut nodes, CLUSTER_SLOT, &request);
