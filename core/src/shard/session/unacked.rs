@@ -75,7 +75,7 @@ impl UnackedQueue {
     pub(super) fn take_all(&mut self) -> Vec<SharedMessage> {
         self.size = 0;
         let queue = std::mem::take(&mut self.queue).into_iter().map(|unacked| unacked.message);
-        self.given_up.take().unwrap_or_default().into_iter().chain(queue).collect()
+        self.given_up.take().into_iter().flat_map(|given_up| *given_up).chain(queue).collect()
     }
 
     /// Takes out messages until the rest is within the bounds: first those that are not repeated any more, then
