@@ -118,7 +118,8 @@ SETTINGS = {
     "CENTRIFUGO_USAGE_STATS_DISABLED": "true",
 }
 START_TIME_MAX = 60
-# v2.2.5 says that it is healthy, and refuses channels for another second or two.
+# For each node. v2.2.5 says that it is healthy, and refuses channels for another second or two; and what a new cluster does
+# after its start is not to count as load.
 SETTLE_TIME = 3
 # Linux draws the ports of outgoing connections above these.
 PORTS = range(20_000, 32_000)

@@ -330,7 +330,7 @@ impl Slots {
         !self.dirty.is_empty() || self.later_rows.any() || self.later_entries.any()
     }
 
-    /// Whether anything must be looked after though nothing happens.
+    /// Whether anything must be looked after though nothing happens, given when that was done last.
     pub(crate) fn is_busy(&self, looked_ms: u64) -> bool {
         self.by_id.values().any(|slot| {
             !slot.proposals.is_empty()
