@@ -5,6 +5,8 @@ use crate::world::{Client, World};
 use jindou_core::{
     code::Code,
     effect::Port,
+    id::ChannelId,
+    request::{ApiSend, Request},
     wire::{
         crypto::{Cipher, ClientKey},
         frame::{Connect, Frame, Send, VERSION_LATEST, encode},
@@ -146,6 +148,40 @@ impl Person {
                 panic!("{frame:?}");
             }
         }
+    }
+}
+
+/// Members of one kind follow each other, and those of another come between them.
+#[test]
+fn each_member_of_a_group_gets_a_message_by_its_own_key() {
+    let uids: Vec<String> = ('a'..='z').map(String::from).collect();
+    let mut world = World::new(1);
+    world.group("g", &uids.iter().map(String::as_str).collect::<Vec<_>>());
+    let port = |place: usize| if place % 7 < 4 { Port::Tcp } else { Port::Ws };
+    let mut members: Vec<Person> = (0..)
+        .zip(&uids)
+        .map(|(place, uid)| Person::connect(&mut world, uid, port(place)))
+        .collect();
+    // The head of a WebSocket message has two sizes.
+    let texts = [1, 100, 1_000].map(|size| "x".repeat(size));
+    for text in &texts {
+        let send = ApiSend {
+            channel: ChannelId::new("g", 2),
+            shown: None,
+            from: "k".into(),
+            client_msg_no: text.len().to_string().into(),
+            flags: 0,
+            setting: 0,
+            expire: 0,
+            recipients: None,
+            payload: text.clone().into(),
+        };
+        world.ask_wait("g", Request::Send(Box::new(send)));
+    }
+    for member in &mut members {
+        member.listen(&mut world);
+        let got = member.received.iter().map(|recv| (&*recv.from, &*recv.payload));
+        assert!(got.eq(texts.iter().map(|text| ("k", text.as_bytes()))));
     }
 }
 

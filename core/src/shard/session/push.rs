@@ -25,8 +25,8 @@ use crate::{
 /// The first protocol version that knows EVENT (docs/protocol.md#event).
 const EVENT_VERSION_MIN: u8 = 5;
 
-/// The last packet that did not depend on its receiver, for the next one that gets the same bytes: it
-/// stands in the outbox once.
+/// The packet that was written last, for the next receiver of the same message. A plain one stands in the outbox once for
+/// all. An encrypted one is copied while it is blank, so the batch must not be sealed in between.
 #[derive(Default)]
 pub(super) struct Last(Option<(Form, Range<usize>)>);
 
@@ -34,6 +34,7 @@ pub(super) struct Last(Option<(Form, Range<usize>)>);
 #[derive(PartialEq, Eq, Clone, Copy)]
 struct Form {
     json: bool,
+    is_encrypted: bool,
     version: u8,
     framing: Framing,
     own: bool,
@@ -160,23 +161,34 @@ pub(super) fn write_recv(
     batch: &mut Batch,
 ) -> Option<usize> {
     let own = live.uid == message.from;
-    let form = Form { json: live.json, version: live.version, framing: live.framing, own };
-    let is_shared = live.cipher.is_none() && message.channel.kind != kind::PERSON;
-    if is_shared && let Some(range) = last.of(form) {
-        out.effects.push(Effect::Write { conn, range: range.clone() });
+    let (json, cipher) = (live.json, live.cipher.filter(|_| !live.json));
+    let (version, framing) = (live.version, live.framing);
+    let form = Form { json, is_encrypted: cipher.is_some(), version, framing, own };
+    let is_shared = message.channel.kind != kind::PERSON;
+    if is_shared && let Some(mut range) = last.of(form) {
+        if let Some(cipher) = cipher {
+            let start = out.bytes.len();
+            out.bytes.extend_from_within(range.clone());
+            batch.push_copy(cipher, start - range.start);
+            range = start..out.bytes.len();
+            last.0 = Some((form, range.clone()));
+            out.push_write(conn, range.clone());
+        } else {
+            out.effects.push(Effect::Write { conn, range: range.clone() });
+        }
         return Some(range.len());
     }
     let head = head_of(message, &live.uid);
     let mut blank = None;
     let range = write(out, conn, live, |out| {
-        if live.json {
+        if json {
             jsonrpc::encode_recv(out, &head, &message.payload);
             return true;
         }
-        let Some(cipher) = &live.cipher else {
-            return encode_recv(out, live.version, &head, None, &message.payload).is_ok();
+        let Some(cipher) = &cipher else {
+            return encode_recv(out, version, &head, None, &message.payload).is_ok();
         };
-        let written = encode_blank_recv(out, live.version, &head, cipher, &message.payload);
+        let written = encode_blank_recv(out, version, &head, cipher, &message.payload);
         blank = written.ok().map(|blank| (blank, out.len()));
         blank.is_some()
     })?;
@@ -204,7 +216,8 @@ fn write_event(
         return None;
     }
     // The same in all versions that know it.
-    let form = Form { json: live.json, version: 0, framing: live.framing, own: false };
+    let (json, framing) = (live.json, live.framing);
+    let form = Form { json, is_encrypted: false, version: 0, framing, own: false };
     if let Some(range) = last.of(form) {
         out.effects.push(Effect::Write { conn, range: range.clone() });
         return Some(range.len());

@@ -88,6 +88,15 @@ impl Batch {
         with_signed(head, |parts| self.push_signed(blank, &parts));
     }
 
+    /// Remembers a copy of the packet that was pushed last, for another receiver. It stands `shift` bytes further.
+    pub fn push_copy(&mut self, cipher: Cipher, shift: usize) {
+        debug_assert!(!self.waiting.is_empty(), "the packet was sealed before it was copied");
+        let Some(Waiting { blank, head }) = self.waiting.last() else { return };
+        let payload = blank.payload.as_ref().map(|range| range.start + shift..range.end + shift);
+        let blank = Blank { cipher, key_at: blank.key_at + shift, payload };
+        self.waiting.push(Waiting { blank, head: head.clone() });
+    }
+
     /// Remembers a packet whose key covers these parts before its payload.
     pub(super) fn push_signed(&mut self, blank: Blank, parts: &[&[u8]]) {
         let start = self.text.len();
@@ -224,6 +233,27 @@ mod tests {
                 check(&recvs, VERSION_LATEST);
             }
         }
+    }
+
+    #[test]
+    fn copies_give_the_bytes_of_single_packets() {
+        let head = RecvHead { from_uid: "ann", channel_id: "group", ..RecvHead::default() };
+        let ciphers = (0..20).map(|n| Cipher::from_parts([n + 48; 16], [n ^ 0x5a; 16]));
+        let (mut each, mut together, mut batch) = (Vec::new(), Vec::new(), Batch::default());
+        let mut size = 0;
+        for cipher in ciphers {
+            encode_recv(&mut each, VERSION_LATEST, &head, Some(&cipher), b"hi").expect("it fits");
+            if together.is_empty() {
+                let blank = encode_blank_recv(&mut together, VERSION_LATEST, &head, &cipher, b"hi");
+                batch.push(blank.expect("it fits"), &head);
+                size = together.len();
+            } else {
+                together.extend_from_within(..size);
+                batch.push_copy(cipher, size);
+            }
+        }
+        batch.seal(&mut together);
+        assert_eq!(each, together);
     }
 
     proptest! {
