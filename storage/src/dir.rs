@@ -34,7 +34,8 @@ use jindou_core::id::{NodeId, Slots};
 ///   slot's rows is known by its name (`state/install.rs`).
 /// - 4: the newest entries of the log may stand in write-ahead logs alone (`log/wal/mod.rs`).
 /// - 5: several messages may share a row (`keyspace/run.rs`).
-pub const FORMAT_VERSION: u32 = 5;
+/// - 6: a filter of channels and users (`keyspace/owner.rs`), which the state database makes if it has none.
+pub const FORMAT_VERSION: u32 = 6;
 
 const PROGRAM: &str = "jindou";
 const FORMAT_FILE: &str = "FORMAT";

@@ -7,6 +7,7 @@ mod install;
 mod lane;
 mod lookups;
 mod messages;
+mod owners;
 mod pending;
 pub(crate) mod read;
 mod readers;

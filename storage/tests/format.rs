@@ -30,6 +30,7 @@ const HASHES: [u128; FORMAT_VERSION as usize] = [
     110_852_929_240_539_051_818_157_204_591_685_581_190,
     110_852_929_240_539_051_818_157_204_591_685_581_190,
     110_852_929_240_539_051_818_157_204_591_685_581_190,
+    110_852_929_240_539_051_818_157_204_591_685_581_190,
 ];
 
 fn fixture(version: u32) -> std::path::PathBuf {
@@ -284,6 +285,12 @@ fn check(path: &Path, version: u32) {
     };
     assert_eq!(channel.last_seq, 2 * LAST);
     assert_eq!((channel.members.len(), channel.deny.len()), (30, 0));
+    let Outcome::Rows(Rows::User(user)) =
+        wait(|done| state.read(SLOT, Read::User("user-7".into()), done)).unwrap()
+    else {
+        panic!("no user");
+    };
+    assert_eq!((user.devices.len(), user.conversations.len()), (1, 1));
     // Format 1 was written before messages could be looked up.
     let sought = vec![Sought::Id(1_000_007), Sought::Newest("no-60".into())];
     let Outcome::Rows(Rows::Found(found)) =

@@ -20,6 +20,7 @@ pub(crate) mod lookup;
 pub(crate) mod message;
 pub(crate) mod notice;
 pub(crate) mod outbox;
+pub(crate) mod owner;
 pub(crate) mod received;
 pub(crate) mod run;
 pub(crate) mod sent;

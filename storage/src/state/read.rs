@@ -134,6 +134,19 @@ impl Reader {
             .collect()
     }
 
+    /// Every row of a channel or user, whose keys begin with `prefix`.
+    fn owned<T>(
+        &self,
+        table: Table,
+        prefix: &[u8],
+        decode: impl FnMut(&[u8], &[u8]) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        if !self.tables.owners.may_have(table, prefix) {
+            return Ok(Vec::new());
+        }
+        self.scan(table, prefix, decode)
+    }
+
     fn channel(&self, slot: SlotId, channel: &ChannelId) -> Result<ChannelRows> {
         let info = self.get(Table::Channel, &channel::key(slot, channel)?, channel::decode)?;
         let mut rows = ChannelRows {
@@ -143,7 +156,7 @@ impl Reader {
             ..ChannelRows::default()
         };
         let prefix = list::prefix(slot, channel)?;
-        let items = self.scan(Table::List, &prefix, |key, value| {
+        let items = self.owned(Table::List, &prefix, |key, value| {
             Ok((list::item_of(&prefix, key)?, list::decode(value)?))
         })?;
         for ((list, uid), added_ms) in items {
@@ -159,6 +172,9 @@ impl Reader {
 
     fn last_seq(&self, slot: SlotId, channel: &ChannelId) -> Result<u64> {
         let prefix = message::prefix(slot, channel)?;
+        if !self.tables.owners.may_have(Table::Message, &prefix) {
+            return Ok(0);
+        }
         match self.snapshot.prefix(self.keyspace(Table::Message), prefix).next_back() {
             Some(row) => message::seq_of(&row.key().map_err(read_error)?),
             None => Ok(0),
@@ -169,8 +185,8 @@ impl Reader {
         let mut user = UserRows::default();
         let (devices, conversations) =
             (device::prefix(slot, uid)?, conversation::prefix(slot, uid)?);
-        self.scan(Table::Device, &devices, |key, value| add_device(&mut user, key, value))?;
-        self.scan(Table::Conversation, &conversations, |key, value| {
+        self.owned(Table::Device, &devices, |key, value| add_device(&mut user, key, value))?;
+        self.owned(Table::Conversation, &conversations, |key, value| {
             add_conversation(&mut user, key, value)
         })?;
         Ok(user)
@@ -178,7 +194,7 @@ impl Reader {
 
     /// Many users, in the order in which they are asked for.
     fn users(&self, slot: SlotId, uids: &[Name]) -> Result<Vec<UserRows>> {
-        let walk = |table| Walk::new(&self.snapshot, self.keyspace(table));
+        let walk = |table| Walk::new(&self.snapshot, &self.tables, table);
         let (mut devices, mut conversations) = (walk(Table::Device), walk(Table::Conversation));
         let mut by_key: Vec<(usize, &Name)> = uids.iter().enumerate().collect();
         // Keys begin with the length of a uid.

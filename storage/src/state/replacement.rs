@@ -16,6 +16,7 @@ use jindou_core::{
 
 use super::{
     chunk::{self, CHUNK_SIZE_MAX},
+    owners::Changed,
     store::StateStore,
 };
 use crate::keyspace::{Stored, Table, lookup::Hint};
@@ -96,6 +97,7 @@ impl Replacement {
         let bytes = read_chunk(&mut self.chunks).map_err(|e| e.to_string())?;
         let chunk = chunk::parse(&bytes, self.slot, self.next).map_err(|e| e.to_string())?;
         let (mut batch, mut hints) = (store.batch(), Vec::new());
+        let (owners, mut changed) = (&store.tables().owners, Changed::default());
         for row in chunk.rows {
             if let Stored::Applied(position) = row.stored {
                 self.applied = Some(position);
@@ -104,12 +106,14 @@ impl Replacement {
                 self.last.push((row.key.to_vec(), row.value.to_vec()));
                 continue;
             }
+            owners.add(row.table, row.key, &mut changed);
             batch.insert(store.tables().get(row.table), row.key, row.value);
             if let Stored::Row(Row::Message(message)) = &row.stored {
                 hints.extend(Hint::of(self.slot, message));
             }
         }
-        store.commit_raw(batch, bytes.len() as u64, &hints).map_err(|e| e.to_string())?;
+        let size = bytes.len() as u64 + owners.write(changed, &mut batch);
+        store.commit_raw(batch, size, &hints).map_err(|e| e.to_string())?;
         self.next += 1;
         self.left = self.left.saturating_sub(bytes.len() as u64);
         Ok(chunk.last)

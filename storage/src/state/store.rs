@@ -13,6 +13,7 @@ use super::{
     StateOptions,
     lookups::{LookupTables, Lookups},
     messages,
+    owners::{Changed, Owners},
     pending::{self, Pending},
 };
 use crate::{
@@ -20,7 +21,7 @@ use crate::{
     error::{OpenError, StorageError, read_error},
     janitor::{Janitor, Watched},
     journal::Unsynced,
-    keyspace::{self, Stored, Table, install, lookup, lookup::Hint, message},
+    keyspace::{self, Stored, Table, install, lookup, lookup::Hint, message, owner},
     synced::Commits,
 };
 
@@ -32,6 +33,7 @@ const JOURNAL_SIZE_MAX: u64 = 512 << 20;
 pub(super) struct Tables {
     tables: [Keyspace; Table::ALL.len()],
     pub(super) lookups: LookupTables,
+    pub(super) owners: Owners,
 }
 
 impl Tables {
@@ -100,7 +102,10 @@ impl StateStore {
         let Ok(tables) = tables.try_into() else {
             return Err(OpenError::Storage(StorageError::Closed));
         };
-        let tables = Tables { tables, lookups: open_lookups(&database).map_err(failed)? };
+        let found = |e| OpenError::found(&options.path, e);
+        let owners = database.keyspace(owner::NAME, by_range).map_err(failed)?;
+        let owners = Owners::open(owners, &database.snapshot()).map_err(found)?;
+        let tables = Tables { tables, lookups: open_lookups(&database).map_err(failed)?, owners };
         let mut watched: Vec<Watched> = Table::ALL
             .into_iter()
             .map(|table| Watched {
@@ -124,18 +129,18 @@ impl StateStore {
             })
             .collect();
         let LookupTables { new, placed } = &tables.lookups;
-        watched.extend([new, placed].map(|keyspace| Watched {
+        watched.extend([new, placed, &tables.owners.keyspace].map(|keyspace| Watched {
             keyspace: keyspace.clone(),
             memtable_size_max: options.memtable_size_max / 4,
         }));
         let janitor = Janitor::start("state", watched, options.rest)
             .map_err(|source| OpenError::Thread { source })?;
-        let found = |e| OpenError::found(&options.path, e);
         let view = database.snapshot();
         let lookups =
             Lookups::open(tables.lookups.clone(), &view, options.new_hints_max).map_err(found)?;
         let mut store = Self { janitor, tables, lookups, commits, unsynced_size: 0, database };
         store.complete_lookups().map_err(found)?;
+        store.complete_owners().map_err(found)?;
         Ok(store)
     }
 
@@ -152,17 +157,22 @@ impl StateStore {
     pub(super) fn commit(&mut self, pending: Pending) -> fjall::Result<()> {
         let mut batch = self.database.batch();
         let mut removed_from = BTreeSet::new();
-        let size = pending.size() + self.lookups.add(&mut batch, pending.hints());
+        let mut changed = Changed::default();
+        let mut size = pending.size() + self.lookups.add(&mut batch, pending.hints());
         for row in pending::in_runs(pending.into_changes()) {
             let keyspace = self.tables.get(row.table);
             match row.value {
-                Some(value) => batch.insert(keyspace, row.key, value),
+                Some(value) => {
+                    self.tables.owners.add(row.table, &row.key, &mut changed);
+                    batch.insert(keyspace, row.key, value);
+                }
                 None => {
                     batch.remove(keyspace, row.key);
                     removed_from.insert(row.table);
                 }
             }
         }
+        size += self.tables.owners.write(changed, &mut batch);
         for table in removed_from {
             self.commits.number(&mut batch, self.tables.get(table));
         }
@@ -252,6 +262,24 @@ fn open_lookups(database: &Database) -> fjall::Result<LookupTables> {
 const COMPLETE_COUNT: usize = 10_000;
 
 impl StateStore {
+    /// Puts all channels and users into the filter if that was never done.
+    fn complete_owners(&mut self) -> Result<(), StorageError> {
+        let (owners, view) = (&self.tables.owners, self.snapshot());
+        if view.contains_key(&owners.keyspace, owner::COMPLETE).map_err(read_error)? {
+            return Ok(());
+        }
+        if !view.is_empty(self.tables.get(Table::Message)).map_err(read_error)? {
+            tracing::info!("going through all channels and users once, to make their filter");
+        }
+        let (mut batch, mut changed) = (self.batch(), Changed::default());
+        for table in owner::TABLES {
+            owners.add_all(table, self.tables.get(table), &view, &mut changed)?;
+        }
+        let size = owners.write(changed, &mut batch);
+        batch.insert(&owners.keyspace, owner::COMPLETE, []);
+        self.write(batch, size).map_err(read_error)
+    }
+
     /// Makes the hints for all messages if that was never done.
     fn complete_lookups(&mut self) -> Result<(), StorageError> {
         let new = self.tables.lookups.new.clone();

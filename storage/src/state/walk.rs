@@ -1,24 +1,29 @@
 //! Rows of many prefixes in the order of keys. Users who come into a group together often stand together in the
 //! store, and a search costs as much as reading twenty rows.
 
-use fjall::{Iter, Keyspace, Readable as _, Snapshot, UserKey, UserValue};
+use fjall::{Iter, Readable as _, Snapshot, UserKey, UserValue};
 
-use crate::error::{StorageError, read_error};
+use super::store::Tables;
+use crate::{
+    error::{StorageError, read_error},
+    keyspace::Table,
+};
 
 /// So many rows of others are passed before the next prefix is searched for.
 const PASSED_MAX: usize = 8;
 
 pub(super) struct Walk<'a> {
     snapshot: &'a Snapshot,
-    keyspace: &'a Keyspace,
+    tables: &'a Tables,
+    table: Table,
     rows: Option<Iter>,
     /// The row on which the walk stands.
     next: Option<(UserKey, UserValue)>,
 }
 
 impl<'a> Walk<'a> {
-    pub(super) fn new(snapshot: &'a Snapshot, keyspace: &'a Keyspace) -> Self {
-        Self { snapshot, keyspace, rows: None, next: None }
+    pub(super) fn new(snapshot: &'a Snapshot, tables: &'a Tables, table: Table) -> Self {
+        Self { snapshot, tables, table, rows: None, next: None }
     }
 
     /// The rows whose keys begin so. Each prefix must stand behind the one before.
@@ -27,6 +32,9 @@ impl<'a> Walk<'a> {
         prefix: &[u8],
         mut take: impl FnMut(&[u8], &[u8]) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
+        if !self.tables.owners.may_have(self.table, prefix) {
+            return Ok(());
+        }
         let is_before = |walk: &Self| walk.next.as_ref().is_some_and(|(key, _)| &**key < prefix);
         let mut passed = 0;
         while passed < PASSED_MAX && is_before(self) {
@@ -34,7 +42,7 @@ impl<'a> Walk<'a> {
             passed += 1;
         }
         if self.rows.is_none() || is_before(self) {
-            self.rows = Some(self.snapshot.range(self.keyspace, prefix..));
+            self.rows = Some(self.snapshot.range(self.tables.get(self.table), prefix..));
             self.step()?;
         }
         while let Some((key, value)) = self.next.take_if(|(key, _)| key.starts_with(prefix)) {

@@ -1,0 +1,115 @@
+//! `owner` — a Bloom filter of the channels and users that have rows in `message`, `list`, `device` or `conversation`.
+//! Those are read by range, for which an LSM tree has no filters. Derived from their rows: written in the same batch, and no
+//! part of a slot's hash.
+//!
+//! key    place u32, below [`WORD_COUNT`]
+//! value  bits u64
+//! write  the state lane, when an owner sets a bit that was not set     read  at start, whole
+//! life   for good: no bit is cleared
+//!
+//! One more key, [`COMPLETE`], says that every owner is in it: a directory of before gets them when it is opened.
+
+use std::hash::Hasher as _;
+
+use siphasher::sip::SipHasher13;
+
+use super::Table;
+use crate::{
+    codec::{Cursor, whole},
+    error::StorageError,
+};
+
+pub(crate) const NAME: &str = "owner";
+pub(crate) const COMPLETE: [u8; 1] = [0];
+/// The tables whose owners it knows.
+pub(crate) const TABLES: [Table; 4] =
+    [Table::Message, Table::List, Table::Device, Table::Conversation];
+/// 4 MiB. Part of the format: a bit cannot be moved without its owner.
+pub(crate) const WORD_COUNT: u32 = 1 << 19;
+
+/// Some bits of one word of the filter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Word {
+    pub(crate) place: u32,
+    pub(crate) bits: u64,
+}
+
+impl Word {
+    /// The bits of an owner, whose keys in a table begin with `prefix`: three at most.
+    pub(crate) fn of(table: Table, prefix: &[u8]) -> Self {
+        let mut digest = SipHasher13::new();
+        digest.write_u8(table.code());
+        digest.write(prefix);
+        let [a, b, c, _, place @ ..] = digest.finish().to_be_bytes();
+        let bits = [a, b, c].into_iter().fold(0, |bits, bit| bits | 1 << (bit % 64));
+        Self { place: u32::from_be_bytes(place) % WORD_COUNT, bits }
+    }
+
+    pub(crate) fn encode(self) -> ([u8; 4], [u8; 8]) {
+        (self.place.to_be_bytes(), self.bits.to_be_bytes())
+    }
+
+    pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Self, StorageError> {
+        let place = whole(NAME, "key", key, |key| key.u32().filter(|place| *place < WORD_COUNT))?;
+        Ok(Self { place, bits: whole(NAME, "value", value, Cursor::u64)? })
+    }
+}
+
+/// What all keys of this key's owner begin with; `None`: the filter does not know such rows.
+pub(crate) fn prefix_of(table: Table, key: &[u8]) -> Option<&[u8]> {
+    if !TABLES.contains(&table) {
+        return None;
+    }
+    // The slot, and the kind of a channel.
+    let head_size = if matches!(table, Table::Message | Table::List) { 3 } else { 2 };
+    let name_size = Cursor::new(key.get(head_size..)?).u16()?;
+    key.get(..head_size + 2 + usize::from(name_size))
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests")]
+    use jindou_core::{id::SlotId, row::Row};
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::{
+        keyspace::{self, conversation, device, list, message},
+        testing::any_row,
+    };
+
+    #[test]
+    fn the_bits_of_an_owner_stay_where_they_are_stored() {
+        let prefix = device::prefix(SlotId(21), "ann").unwrap();
+        assert_eq!(Word::of(Table::Device, &prefix), Word { place: 23_782, bits: 0b1100_1000 });
+    }
+
+    proptest! {
+        #[test]
+        fn a_row_belongs_to_the_prefix_by_which_it_is_read(slot: u16, row in any_row()) {
+            let slot = SlotId(slot);
+            let expected = match &row {
+                Row::Message(stored) => Some(message::prefix(slot, &stored.channel)),
+                Row::ListItem { channel, .. } => Some(list::prefix(slot, channel)),
+                Row::Device { uid, .. } => Some(device::prefix(slot, uid)),
+                Row::Conversation { uid, .. }
+                | Row::CommandDevice { uid, .. }
+                | Row::CommandPosition { uid, .. } => Some(conversation::prefix(slot, uid)),
+                _ => None,
+            };
+            let (raw, expected) = (keyspace::encode(slot, &row).unwrap(), expected.map(Result::unwrap));
+            prop_assert_eq!(prefix_of(raw.table, &raw.key), expected.as_deref());
+        }
+
+        #[test]
+        fn a_word_comes_back(place in 0..WORD_COUNT, bits: u64) {
+            let (key, value) = Word { place, bits }.encode();
+            prop_assert_eq!(Word::decode(&key, &value).unwrap(), Word { place, bits });
+        }
+
+        #[test]
+        fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
+            let _ = (Word::decode(&bytes, &bytes), TABLES.map(|table| prefix_of(table, &bytes)));
+        }
+    }
+}

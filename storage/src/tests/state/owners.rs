@@ -1,0 +1,101 @@
+//! The filter of owners hides no row, however the row came.
+
+use std::{path::Path, sync::Arc};
+
+use jindou_core::{
+    channel_info::List,
+    id::{ChannelId, Name},
+    message::Message,
+    row::{Conversation, Device, Read, Row, Rows, Times},
+};
+
+use super::{
+    SLOT, message, persist, rows, small_lane,
+    snapshots::{chunks, install},
+};
+use crate::{MemoryState, StateStorage, keyspace::owner, tests::Client};
+
+/// Of rows that each owner has in a table: some have more than are passed when the filter is made.
+const COUNTS: [u8; 7] = [1, 40, 2, 16, 17, 18, 1];
+
+fn name(number: usize) -> Name {
+    format!("n{number}").into()
+}
+
+fn fill(state: &dyn StateStorage, client: &Client) {
+    let mut all = Vec::new();
+    for (number, count) in COUNTS.into_iter().enumerate() {
+        let (uid, channel) = (name(number), ChannelId::new(name(number), 2));
+        for row in 1..=count {
+            let other = name(row.into());
+            // With gaps, so that each has a row.
+            let stored = Message::clone(&message(2 * u64::from(row), 5));
+            let device = Device { level: 1, token: String::new(), times: Times::default() };
+            all.extend([
+                Row::Message(Arc::new(Message { channel: channel.clone(), ..stored })),
+                Row::Device { uid: uid.clone(), device_flag: row, device },
+                Row::Conversation {
+                    uid: uid.clone(),
+                    channel: ChannelId::new(other.clone(), 2),
+                    conversation: Some(Conversation::default()),
+                },
+                Row::ListItem {
+                    channel: channel.clone(),
+                    list: List::Members,
+                    uid: other,
+                    added_ms: Some(1),
+                },
+            ]);
+        }
+    }
+    state.persist(persist(SLOT, 1, all), &client.sender);
+}
+
+/// Every owner has its rows, and the next one, who is new, has none.
+fn check(state: &dyn StateStorage, client: &Client) {
+    for (number, count) in COUNTS.into_iter().chain([0]).map(usize::from).enumerate() {
+        state.read(SLOT, Read::Channel(ChannelId::new(name(number), 2)), client.done());
+        let Rows::Channel(channel) = rows(client) else { panic!("no channel") };
+        assert_eq!((channel.last_seq, channel.members.len()), (2 * count as u64, count));
+        state.read(SLOT, Read::User(name(number)), client.done());
+        let Rows::User(user) = rows(client) else { panic!("no user") };
+        state.read(SLOT, Read::Users(vec![name(99), name(number)]), client.done());
+        let Rows::Users(users) = rows(client) else { panic!("no users") };
+        let counts = users.iter().chain([&user]).map(|u| (u.devices.len(), u.conversations.len()));
+        assert_eq!(counts.collect::<Vec<_>>(), [(0, 0), (count, count), (count, count)]);
+    }
+}
+
+/// Checks a lane, and the one that is opened after it.
+fn check_twice(path: &Path, client: &Client, prepare: impl FnOnce(&dyn StateStorage)) {
+    let lane = small_lane(path);
+    prepare(&lane);
+    check(&lane, client);
+    drop(lane);
+    check(&small_lane(path), client);
+}
+
+#[test]
+fn rows_that_were_committed_are_found() {
+    let (dir, client) = (tempfile::tempdir().unwrap(), Client::new());
+    check_twice(dir.path(), &client, |lane| fill(lane, &client));
+}
+
+#[test]
+fn rows_that_came_with_a_snapshot_are_found() {
+    let (dir, client, source) = (tempfile::tempdir().unwrap(), Client::new(), MemoryState::new());
+    fill(&source, &client);
+    let chunks = chunks(&source, &client, SLOT);
+    check_twice(dir.path(), &client, |lane| drop(install(lane, &client, SLOT, &chunks).unwrap()));
+}
+
+#[test]
+fn rows_of_before_there_was_a_filter_are_found() {
+    let (dir, client) = (tempfile::tempdir().unwrap(), Client::new());
+    fill(&small_lane(dir.path()), &client);
+    let database = fjall::Database::builder(dir.path().join("state")).open().unwrap();
+    let filter = database.keyspace(owner::NAME, Default::default).unwrap();
+    database.delete_keyspace(filter).unwrap();
+    drop(database);
+    check_twice(dir.path(), &client, |_| ());
+}
