@@ -199,6 +199,7 @@ const IO: &[(&str, Kind, OfIo, &str)] = &[
     ("jindou_output_bytes", Gauge, |io| io.output_size, "Bytes that wait to be sent to clients."),
     ("jindou_turns_total", Counter, |io| io.turns, "Turns of the event loop."),
     ("jindou_wakeups_total", Counter, |io| io.wakeups, "Times the idle event loop was woken."),
+    ("jindou_read_pauses_total", Counter, |io| io.pauses, "Pauses in which clients' bytes gather."),
     ("jindou_envelopes_total", Counter, |io| io.envelopes, "Internal messages to other shards."),
     ("jindou_ring_full_total", Counter, |io| io.ring_full, "Turns with a full queue to a shard."),
     ("jindou_http_accepted_total", Counter, |io| io.http_accepted, "HTTP connections accepted."),

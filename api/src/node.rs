@@ -291,6 +291,8 @@ pub struct Io {
     pub turns: u64,
     /// Times that another thread woke the parked shard.
     pub wakeups: u64,
+    /// Times that clients were left alone for a moment.
+    pub pauses: u64,
     /// Envelopes sent to other shards.
     pub envelopes: u64,
     /// Turns in which a ring to another shard was full.

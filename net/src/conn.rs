@@ -2,7 +2,7 @@
 //!
 //! An idle connection is a task that waits for readability and holds no buffer.
 
-use std::{cell::Cell, future::poll_fn, mem, task::Poll};
+use std::{cell::Cell, future::poll_fn, io::ErrorKind, mem, os::fd::AsRawFd as _, task::Poll};
 
 use jindou_core::{effect::Event, id::ConnId};
 use monoio::buf::IoBuf;
@@ -10,6 +10,7 @@ use monoio::buf::IoBuf;
 use crate::{
     conns::{Phase, Send, Sent, Taken},
     handle::Handle,
+    readiness::Ready,
     rt::{self, ReadHalf, WriteHalf},
     sys,
 };
@@ -90,27 +91,41 @@ impl Reader {
         }
     }
 
-    /// On io_uring: waits for readability without a buffer, then reads into one from the pool.
+    /// On io_uring: waits for readability without a buffer, then reads into one from the pool. A short read has drained the
+    /// socket: no second one asks.
     ///
     /// Where many connections are read, it reads through the ring. That costs as much as a read that waits with a buffer of
     /// its own, and 12 % less than a `recv` for each (echo of 128 B: 6.2 and 7.1 µs).
     async fn read_pooled(&mut self) -> End {
+        let shared = &*self.handle.0;
+        let Some(readiness) = &shared.readiness else { return End::Broken };
+        if readiness.add(self.conn, self.half.as_raw_fd(), self.handle.now().mono_ms).is_err() {
+            shared.counters.accept_errors.add(1);
+            return End::Broken;
+        }
         loop {
-            if self.half.readable().await.is_err() {
-                return End::Broken;
-            }
+            let ready = readiness.wait(self.conn).await;
             let mut buffer = self.lend().await;
-            let shared = &self.handle.0;
-            let (result, buffer) = if shared.calm.read(shared.gate.turn()) {
+            let is_calm = shared.calm.read(shared.gate.turn());
+            let (result, buffer) = if is_calm || ready != Ready::Surely {
                 (sys::receive(&self.half, &mut buffer), buffer)
             } else {
                 // There are bytes, so this comes back with the next submission.
                 self.half.read(buffer).await
             };
+            let is_drained = match &result {
+                Ok(size) => *size < buffer.capacity() && ready != Ready::InPieces,
+                Err(error) => error.kind() == ErrorKind::WouldBlock,
+            };
             let end = self.take_read(&result, &buffer);
-            self.handle.0.pool.borrow_mut().give_back(buffer);
+            shared.pool.borrow_mut().give_back(buffer);
             if let Some(end) = end {
                 return end;
+            }
+            if !is_drained {
+                readiness.keep(self.conn);
+                // A peer that sends without a pause must not keep the others waiting.
+                self.handle.next_turn().await;
             }
         }
     }
@@ -269,8 +284,7 @@ impl Handle {
 
 /// Whether an operation may just be tried again.
 pub(crate) fn is_passing(error: &std::io::Error) -> bool {
-    use std::io::ErrorKind::{Interrupted, WouldBlock};
-    matches!(error.kind(), WouldBlock | Interrupted)
+    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
 
 /// Sends a buffer, then what has gathered meanwhile, until there is nothing.

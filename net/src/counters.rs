@@ -58,6 +58,8 @@ pub struct Counters {
     pub bytes_out: Counter,
     /// Reads from clients that brought bytes.
     pub reads: Counter,
+    /// Times that clients were left alone for a moment, so that what they send gathers.
+    pub pauses: Counter,
     /// Sends to clients: `Write` effects divided by this is what coalescing saves.
     pub sends: Counter,
     /// `Write` effects.

@@ -31,6 +31,7 @@ use crate::{
     handle::Handle,
     mesh::Mesh,
     notify::Notify,
+    readiness,
     rt::{self, EventStream},
     shard_thread::ShardContext,
     stop::Stop,
@@ -105,6 +106,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
     /// A driver for the shard of this thread. Fails when the system is out of descriptors.
     pub fn new(context: ShardContext, machine: M, executor: E) -> io::Result<Self> {
         let ShardContext { handle, mesh, stop, .. } = context;
+        readiness::watch(&handle)?;
         Ok(Self {
             machine,
             executor,

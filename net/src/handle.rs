@@ -5,6 +5,7 @@ use std::{
     collections::HashMap,
     fmt,
     future::Future,
+    io,
     pin::Pin,
     rc::Rc,
     sync::Arc,
@@ -27,6 +28,7 @@ use crate::{
     notify::{Gate, Notify},
     pool::BufferPool,
     probe::DriverKind,
+    readiness::Readiness,
     rt::SharedBuffer,
     settings::NetSettings,
     wake::ShardWaker,
@@ -59,6 +61,7 @@ pub(crate) struct Shared {
     /// For reads on epoll.
     pub(crate) shared_buffer: Option<SharedBuffer>,
     /// For reads on io_uring.
+    pub(crate) readiness: Option<Readiness>,
     pub(crate) pool: RefCell<BufferPool>,
     /// Whether a listener with TLS is open.
     pub(crate) has_tls: Cell<bool>,
@@ -131,8 +134,8 @@ impl Handle {
         counters: Arc<Counters>,
         waker: ShardWaker,
         origin: Instant,
-    ) -> Self {
-        Self(Rc::new(Shared {
+    ) -> io::Result<Self> {
+        Ok(Self(Rc::new(Shared {
             shard,
             settings,
             counters: Arc::clone(&counters),
@@ -146,6 +149,7 @@ impl Handle {
             listening: RefCell::default(),
             driver,
             shared_buffer: SharedBuffer::new(driver, READ_SIZE),
+            readiness: (driver == DriverKind::IoUring).then(Readiness::new).transpose()?,
             pool: RefCell::new(BufferPool::new(READ_SIZE, READ_BUFFER_COUNT_MAX)),
             has_tls: Cell::new(false),
             handshakes: Cell::default(),
@@ -155,7 +159,7 @@ impl Handle {
             holds: Cell::new(0),
             callers: RefCell::default(),
             clock: Clock { origin },
-        }))
+        })))
     }
 
     pub fn shard(&self) -> ShardId {

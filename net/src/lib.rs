@@ -32,6 +32,7 @@ mod notify;
 mod pin;
 mod pool;
 mod probe;
+mod readiness;
 mod ring;
 mod rt;
 mod server_key;

@@ -187,7 +187,7 @@ impl Seed {
                 self.counters,
                 waker,
                 self.origin,
-            ),
+            )?,
             stop: self.stop,
             mesh,
         };

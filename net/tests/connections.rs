@@ -15,9 +15,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::{IDLE, Node, Plan, check_echo, drivers, echo, is_closed, read, wait_until, write};
+use common::{
+    IDLE, Node, PATIENCE, Plan, check_echo, drivers, echo, is_closed, read, wait_until, write,
+};
 use jindou_core::effect::{Effect, Event, Inbox, Now, Outbox, Stepped};
-use jindou_net::Admission;
+use jindou_net::{Admission, DriverKind};
 
 fn echo_nodes(shard_count: u16) -> Vec<Node> {
     drivers().into_iter().map(|driver| Plan::new(driver, shard_count).start(|_| echo)).collect()
@@ -79,6 +81,62 @@ fn large_messages_come_back_whole() {
     }
 }
 
+/// A read that waited for more would hold a buffer, and there are fewer of them than connections.
+#[test]
+fn who_has_filled_a_buffer_to_the_byte_holds_none() {
+    for node in echo_nodes(1) {
+        let mut streams: Vec<TcpStream> = (0..600).map(|_| node.connect()).collect();
+        for size in [16 << 10, 32 << 10, 1] {
+            let bytes = vec![b'f'; size];
+            streams.iter_mut().for_each(|stream| stream.write_all(&bytes).unwrap());
+            streams.iter_mut().for_each(|stream| assert!(read(stream, size) == bytes));
+        }
+    }
+}
+
+/// A read ends at an urgent byte, which is no part of the stream. Some clients send one to see whether the peer is there.
+#[test]
+fn bytes_behind_an_urgent_one_are_read() {
+    for node in echo_nodes(1) {
+        let mut stream = node.connect();
+        let socket = socket2::Socket::from(stream.try_clone().unwrap());
+        socket.send_out_of_band(b"!").unwrap();
+        check_echo(&mut stream, b"a");
+        for _ in 0..20 {
+            stream.write_all(b"b").unwrap();
+            socket.send_out_of_band(b"!").unwrap();
+            stream.write_all(b"c").unwrap();
+            assert_eq!(read(&mut stream, 2), b"bc");
+        }
+    }
+}
+
+#[test]
+fn many_who_each_send_a_little_gather_and_lose_nothing() {
+    for driver in drivers().into_iter().filter(|driver| *driver == DriverKind::IoUring) {
+        let node = Plan::new(driver, 1).start(|_| echo);
+        let mut streams: Vec<TcpStream> = (0..200).map(|_| node.connect()).collect();
+        let (end, mut round_count) = (Instant::now() + PATIENCE, 0);
+        while node.sum(|counters| counters.pauses.get()) < 20 {
+            assert!(Instant::now() < end, "the shard does not pause");
+            for streams in streams.chunks_mut(8) {
+                streams.iter_mut().for_each(|stream| stream.write_all(b"g").unwrap());
+                // This is the pace of the load.
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            round_count += 1;
+        }
+        for stream in &mut streams {
+            stream.write_all(b"g").unwrap();
+            stream.shutdown(Shutdown::Write).unwrap();
+        }
+        for stream in &mut streams {
+            assert_eq!(read(stream, round_count + 1), b"g".repeat(round_count + 1));
+            assert!(is_closed(stream));
+        }
+    }
+}
+
 #[test]
 fn bytes_may_come_one_by_one() {
     for node in echo_nodes(1) {
@@ -106,7 +164,7 @@ fn a_slow_reader_costs_only_itself() {
         let begin = Instant::now();
         // Writes until the server cuts the connection off.
         loop {
-            assert!(begin.elapsed() < common::PATIENCE, "the slow reader was not cut off");
+            assert!(begin.elapsed() < PATIENCE, "the slow reader was not cut off");
             check_echo(&mut other, b"still here");
             match slow.write(&chunk) {
                 Ok(_) => {}

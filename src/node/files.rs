@@ -6,6 +6,8 @@ use jindou_storage::{OPEN_COUNT_MAX, WORK_COUNT_MAX};
 
 /// With a lower limit there is little left for connections.
 const LIMIT_MIN: u64 = 1024;
+/// Of each shard: its write-ahead log, its ring, and what wakes it.
+const PER_SHARD_COUNT: u64 = 8;
 /// Log files, webhooks, the datasource, names that are looked up, /proc.
 const OTHER_COUNT: u64 = 48;
 /// Other nodes for whose links there is room, if the configuration names fewer.
@@ -41,8 +43,10 @@ impl Files {
             limit,
             open_count: tables,
             accept_count: usize::try_from(accepts).unwrap_or(1),
-            // Each shard has a write-ahead log.
-            own: storage + u64::from(shard_count) + OTHER_COUNT + accepts.saturating_mul(sockets),
+            own: storage
+                + u64::from(shard_count) * PER_SHARD_COUNT
+                + OTHER_COUNT
+                + accepts.saturating_mul(sockets),
             links: links_per_peer.saturating_mul(peers),
         }
     }

@@ -239,6 +239,7 @@ fn io(counters: &Counters) -> Io {
         output_size: counters.output_size.get(),
         turns: counters.turns.get(),
         wakeups: counters.wakeups.get(),
+        pauses: counters.pauses.get(),
         envelopes: counters.envelopes_out.get(),
         ring_full: counters.ring_full.get(),
         http_accepted: counters.http_accepted.get(),
