@@ -253,15 +253,21 @@ def read(report: dict[str, Any]) -> dict[str, Any]:
 
 def measure(bench: str, server: Server, load: Load) -> dict[str, Any]:
     start = prepare(server, load)
-    with serving(start) as pids, tempfile.NamedTemporaryFile() as report:
-        words = ["taskset", "-c", "1", bench, "bench", *shlex.split(load.words), *start.words]
+    with serving(start) as pids:
+        return put_on(bench, start, pids, load.words)
+
+
+def put_on(bench: str, start: Start, pids: list[int], load: str) -> dict[str, Any]:
+    """Puts a load on a server that serves."""
+    with tempfile.NamedTemporaryFile() as report:
+        words = ["taskset", "-c", "1", bench, "bench", *shlex.split(load), *start.words]
         words += ["--pin", "1", *(f"--pid={pid}" for pid in pids), "--json", report.name]
         busy = machine.Busy(pids)
         done = subprocess.run(words, capture_output=True, text=True, check=False)
         others = busy.others()
         # Whoever loses or doubles messages is told so, and measured all the same.
         if done.returncode:
-            print(f"{server.command[0]}, {load.words}:\n{done.stdout}{done.stderr}", file=sys.stderr)
+            print(f"{start.command[0]}, {load}:\n{done.stdout}{done.stderr}", file=sys.stderr)
         text = pathlib.Path(report.name).read_text()
         figures = read(json.loads(text)) if text else {"failures": [done.stderr.strip().rpartition("\n")[2]]}
         return {**figures, "others_cores": others}

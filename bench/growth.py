@@ -1,0 +1,89 @@
+#!/usr/bin/python3
+"""Measures what a message costs on a node that has grown, in turns with a new node.
+
+    bench/growth.py target/release/jindou channels messages shards
+
+channels: first messages until there are a million channels. messages: person sends until 50 million are stored, which
+takes 20 GB of the disk. shards: two shards beside one; the second shares its CPU with the generator.
+"""
+import argparse
+import pathlib
+import re
+import sys
+from typing import Any, NamedTuple
+
+import tables
+import turns
+
+SEND = "send -n 100 -k 10"
+FIRST = "requests first -n 64"
+WARMUP_TIME = 1
+# Long enough to hold flushes and compactions.
+ROUND_TIME = 8
+FILL_TIME = 20
+# For `prepare`: one node with the usual settings.
+PLAIN = turns.Load("", "")
+
+
+class Growth(NamedTuple):
+    # The load that makes the node grow, and how many of its operations.
+    fill: str
+    operation_count: int
+    loads: tuple[str, ...]
+    shard_count: int = 1
+
+
+GROWTHS = {
+    "channels": Growth(FIRST, 1_000_000, (FIRST, SEND)),
+    "messages": Growth(SEND, 50_000_000, (SEND,)),
+    "shards": Growth(SEND, 0, (SEND,), shard_count=2),
+}
+
+
+def run(program: str, start: turns.Start, pids: list[int], words: str, seconds: int) -> dict[str, Any]:
+    figures = turns.put_on(program, start, pids, f"{words} --warmup {WARMUP_TIME}s --duration {seconds}s")
+    if figures["failures"]:
+        sys.exit(f"{words}: {figures['failures']}")
+    return figures
+
+
+def resident_mb(pid: int) -> int:
+    found = re.search(r"VmRSS:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())
+    return int(found[1]) * 1024 // 10**6 if found else 0
+
+
+def measure(program: str, name: str, round_count: int) -> None:
+    growth, server = GROWTHS[name], turns.Server([program], "im")
+    cpus = ",".join(map(str, range(growth.shard_count)))
+    grown = turns.prepare(turns.Server(["taskset", "-c", cpus, program], "im"), PLAIN)
+    with turns.serving(grown) as pids:
+        count = 0
+        while count < growth.operation_count:
+            figures = run(program, grown, pids, growth.fill, FILL_TIME)
+            count += round(figures["per_s"] * (WARMUP_TIME + FILL_TIME))
+            print(f"{name}: about {count:,}, {figures['server_us']} µs", file=sys.stderr, flush=True)
+        size_mb = resident_mb(pids[0])
+        for words in growth.loads:
+            pairs = []
+            for _ in range(round_count):
+                large = run(program, grown, pids, words, ROUND_TIME)["server_us"]
+                new = turns.prepare(server, PLAIN)
+                with turns.serving(new) as new_pids:
+                    pairs.append((large, run(program, new, new_pids, words, ROUND_TIME)["server_us"]))
+            larges, smalls = (tables.spread(list(each)) for each in zip(*pairs, strict=True))
+            ratios = tables.spread([large / small for large, small in pairs])
+            print(f"{name} ({size_mb} MB), {words}: {larges} µs beside {smalls} µs, {ratios} ×", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program")
+    parser.add_argument("growths", nargs="+", choices=GROWTHS)
+    parser.add_argument("--rounds", type=int, default=3)
+    options = parser.parse_args()
+    for name in options.growths:
+        measure(turns.found(options.program), name, options.rounds)
+
+
+if __name__ == "__main__":
+    main()
