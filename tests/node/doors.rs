@@ -144,13 +144,6 @@ fn clients_that_use_up_the_descriptors_cost_nobody_a_message() {
     node.wait_ready();
     let mut back_end = TcpStream::connect(node.api_address()).unwrap();
     back_end.set_read_timeout(Some(PATIENCE)).unwrap();
-    let doors =
-        [node.tcp(), node.ws(), node.api_address(), node.manager(), node.demo(), node.cluster()];
-    let dial = |n: usize| TcpStream::connect(&doors[n % doors.len()]).unwrap();
-    let idle: Vec<_> = (0..IDLE_COUNT).map(dial).collect();
-    eventually("the refusal in the log", || {
-        node.log().contains("this process may open 300 files and keeps").then_some(())
-    });
     let message = Api::message("ann", &Channel::person("bob"), "", &[b'x'; 100_000]).to_string();
     let request = format!(
         "POST /message/send HTTP/1.1\r\nHost: node\r\nContent-Type: application/json\r\n\
@@ -158,13 +151,23 @@ fn clients_that_use_up_the_descriptors_cost_nobody_a_message() {
         message.len()
     );
     let mut answers = BufReader::new(back_end.try_clone().unwrap()).lines();
-    for n in 0..SEND_COUNT {
+    let mut send = |n: usize| {
         back_end.write_all(request.as_bytes()).unwrap();
         let status =
             answers.find(|line| line.as_ref().is_ok_and(|line| line.contains("HTTP/1.1 ")));
         let status = status.unwrap_or_else(|| panic!("no answer after {n} messages")).unwrap();
         assert!(status.contains(" 200 "), "{status} after {n} messages");
-    }
+    };
+    // Its shard has accepted the back end before another one gives the last descriptor away.
+    send(0);
+    let doors =
+        [node.tcp(), node.ws(), node.api_address(), node.manager(), node.demo(), node.cluster()];
+    let dial = |n: usize| TcpStream::connect(&doors[n % doors.len()]).unwrap();
+    let idle: Vec<_> = (0..IDLE_COUNT).map(dial).collect();
+    eventually("the refusal in the log", || {
+        node.log().contains("this process may open 300 files and keeps").then_some(())
+    });
+    (1..SEND_COUNT).for_each(send);
     drop(idle);
 }
 
