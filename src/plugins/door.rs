@@ -43,6 +43,14 @@ pub(super) fn open(path: &Path) -> io::Result<UnixListener> {
     {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     }
+    // Servers that start together take turns: one would remove the socket that another has just made.
+    let turn = fs::File::open(path.with_file_name(".")).and_then(|folder| {
+        folder.lock()?;
+        Ok(folder)
+    });
+    if let Err(error) = &turn {
+        tracing::debug!("the folder of {} cannot be locked: {error}", path.display());
+    }
     if UnixStream::connect(path).is_ok() {
         return Err(io::Error::new(io::ErrorKind::AddrInUse, "another server has it"));
     }
@@ -173,6 +181,32 @@ fn converse(
             }
             // Nothing that a plugin only tells means anything.
             Frame::Message { .. } | Frame::Connack { .. } => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use std::sync::Barrier;
+
+    use super::*;
+
+    #[test]
+    fn of_servers_that_start_together_one_gets_the_socket() {
+        let dir = tempfile::tempdir().unwrap();
+        for round in 0..300 {
+            let (path, start) = (dir.path().join(format!("{round}.sock")), Barrier::new(4));
+            let opened = thread::scope(|scope| {
+                let server = || {
+                    start.wait();
+                    open(&path)
+                };
+                [(); 4].map(|()| scope.spawn(server)).map(|server| server.join().unwrap())
+            });
+            let refusals = opened.iter().filter_map(|opened| opened.as_ref().err());
+            let refusals: Vec<String> = refusals.map(ToString::to_string).collect();
+            assert_eq!(refusals, ["another server has it"; 3], "round {round}");
         }
     }
 }
