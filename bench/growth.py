@@ -3,8 +3,9 @@
 
     bench/growth.py target/release/jindou channels messages shards
 
-channels: first messages until there are a million channels. messages: person sends until 50 million are stored, which
-takes 20 GB of the disk. shards: two shards beside one; the second shares its CPU with the generator.
+channels: first messages until there are a million channels.
+messages: person sends until 50 million are stored, which takes ten minutes and gigabytes of the disk.
+shards: two shards beside one; the second shares its CPU with the generator.
 """
 import argparse
 import pathlib
