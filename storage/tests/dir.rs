@@ -94,9 +94,9 @@ fn any_other_file_is_foreign_too() {
 #[test]
 fn a_newer_format_is_left_to_the_newer_build() {
     let dir = tempfile::tempdir().unwrap();
-    let text = "jindou\nformat: 6\nsomething: new\n";
+    let text = "jindou\nformat: 7\nsomething: new\n";
     fs::write(dir.path().join("FORMAT"), text).unwrap();
-    refused(dir.path(), &["format 6", "reads up to 5", "newer build"]);
+    refused(dir.path(), &["format 7", "reads up to 6", "newer build"]);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn an_older_format_is_upgraded_so_that_older_builds_refuse_it() {
     };
     fs::write(&path, text(1)).unwrap();
     assert_eq!(open(dir.path()).unwrap().created_ms(), 1_700_000_000_000);
-    assert_eq!(fs::read_to_string(&path).unwrap(), text(5));
+    assert_eq!(fs::read_to_string(&path).unwrap(), text(6));
 }
 
 #[test]
