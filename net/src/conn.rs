@@ -1,8 +1,8 @@
-//! The tasks of a client connection: one that reads while it is open, one per burst of output.
+//! The tasks of a client connection: one that reads, and one per burst of output.
 //!
-//! An idle connection is a task that waits for readability and holds no buffer.
+//! An idle connection holds no buffer. On io_uring it has no task either; on epoll its reader waits.
 
-use std::{cell::Cell, future::poll_fn, io::ErrorKind, mem, os::fd::AsRawFd as _, task::Poll};
+use std::{cell::Cell, future::poll_fn, io::ErrorKind, mem, task::Poll};
 
 use jindou_core::{effect::Event, id::ConnId};
 use monoio::buf::IoBuf;
@@ -53,8 +53,7 @@ enum End {
     Broken,
 }
 
-/// Reads a connection until its end. It has a task of its own, which is never dropped before: it ends when the socket is
-/// shut down.
+/// Reads a connection. Its task is never dropped: when the socket is shut down, a read finds the end.
 pub(crate) struct Reader {
     handle: Handle,
     conn: ConnId,
@@ -62,72 +61,67 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
+    /// A connection has been opened.
     pub(crate) fn start(handle: Handle, conn: ConnId, half: ReadHalf) {
-        let mut reader = Self { handle, conn, half };
-        // Each driver has a task of its own size: every idle connection keeps one.
-        match &reader.handle.0.shared_buffer {
-            Some(_) => rt::spawn(async move {
+        let Some(readiness) = &handle.0.readiness else {
+            let mut reader = Self { handle, conn, half };
+            return rt::spawn(async move {
                 let end = reader.read_shared().await;
                 reader.end(&end);
-            }),
-            None => rt::spawn(async move {
-                let end = reader.read_pooled().await;
-                reader.end(&end);
-            }),
+            });
+        };
+        if readiness.add(conn, half, handle.now().mono_ms).is_err() {
+            handle.0.counters.accept_errors.add(1);
+            handle.read_ended(conn, &End::Broken);
         }
+    }
+
+    /// On io_uring: reads until nothing is left, then leaves the connection to [`crate::readiness`] again.
+    pub(crate) fn resume(handle: Handle, conn: ConnId, half: ReadHalf, mut ready: Ready) {
+        let mut reader = Self { handle, conn, half };
+        rt::spawn(async move {
+            loop {
+                if let Some(end) = reader.read_pooled(ready).await {
+                    return reader.end(&end);
+                }
+                let Some(readiness) = &reader.handle.0.readiness else { return };
+                let Some(more) = readiness.rest(conn, reader.half) else { return };
+                (reader.half, ready) = more;
+            }
+        });
     }
 
     fn end(self, end: &End) {
-        let Self { handle, conn, half } = self;
-        drop(half);
-        let now_ms = handle.now().mono_ms;
-        let is_clean = matches!(end, End::Clean);
-        let must_tell = handle.0.conns.borrow_mut().read_ended(conn, is_clean, now_ms);
-        if must_tell {
-            handle.push(Event::Closed { conn });
-        } else {
-            // The driver settles the connection.
-            handle.0.notify.notify();
-        }
+        drop(self.half);
+        self.handle.read_ended(self.conn, end);
     }
 
-    /// On io_uring: waits for readability without a buffer, then reads into one from the pool. A short read has drained the
-    /// socket: no second one asks.
+    /// On io_uring: one read, into a buffer from the pool. A short read has drained the socket: no second one asks.
     ///
     /// Where many connections are read, it reads through the ring. That costs as much as a read that waits with a buffer of
     /// its own, and 12 % less than a `recv` for each (echo of 128 B: 6.2 and 7.1 µs).
-    async fn read_pooled(&mut self) -> End {
+    async fn read_pooled(&mut self, ready: Ready) -> Option<End> {
         let shared = &*self.handle.0;
-        let Some(readiness) = &shared.readiness else { return End::Broken };
-        if readiness.add(self.conn, self.half.as_raw_fd(), self.handle.now().mono_ms).is_err() {
-            shared.counters.accept_errors.add(1);
-            return End::Broken;
+        let mut buffer = self.lend().await;
+        let is_calm = shared.calm.read(shared.gate.turn());
+        let (result, buffer) = if is_calm || ready != Ready::Surely {
+            (sys::receive(&self.half, &mut buffer), buffer)
+        } else {
+            // There are bytes, so this comes back with the next submission.
+            self.half.read(buffer).await
+        };
+        let is_drained = match &result {
+            Ok(size) => *size < buffer.capacity() && ready != Ready::InPieces,
+            Err(error) => error.kind() == ErrorKind::WouldBlock,
+        };
+        let end = self.take_read(&result, &buffer);
+        shared.pool.borrow_mut().give_back(buffer);
+        if end.is_none() && !is_drained {
+            shared.readiness.as_ref()?.keep(self.conn);
+            // A peer that sends without a pause must not keep the others waiting.
+            self.handle.next_turn().await;
         }
-        loop {
-            let ready = readiness.wait(self.conn).await;
-            let mut buffer = self.lend().await;
-            let is_calm = shared.calm.read(shared.gate.turn());
-            let (result, buffer) = if is_calm || ready != Ready::Surely {
-                (sys::receive(&self.half, &mut buffer), buffer)
-            } else {
-                // There are bytes, so this comes back with the next submission.
-                self.half.read(buffer).await
-            };
-            let is_drained = match &result {
-                Ok(size) => *size < buffer.capacity() && ready != Ready::InPieces,
-                Err(error) => error.kind() == ErrorKind::WouldBlock,
-            };
-            let end = self.take_read(&result, &buffer);
-            shared.pool.borrow_mut().give_back(buffer);
-            if let Some(end) = end {
-                return end;
-            }
-            if !is_drained {
-                readiness.keep(self.conn);
-                // A peer that sends without a pause must not keep the others waiting.
-                self.handle.next_turn().await;
-            }
-        }
+        end
     }
 
     /// On epoll: a read that finds nothing waits, and needs the buffer only once there is something.
@@ -204,6 +198,19 @@ impl Reader {
 }
 
 impl Handle {
+    /// Nothing more is read of a connection.
+    fn read_ended(&self, conn: ConnId, end: &End) {
+        let now_ms = self.now().mono_ms;
+        let is_clean = matches!(end, End::Clean);
+        let must_tell = self.0.conns.borrow_mut().read_ended(conn, is_clean, now_ms);
+        if must_tell {
+            self.push(Event::Closed { conn });
+        } else {
+            // The driver settles the connection.
+            self.0.notify.notify();
+        }
+    }
+
     /// Takes one of the places for parts of handshakes in this turn.
     fn may_shake_hands(&self) -> bool {
         let turn = self.0.gate.turn();

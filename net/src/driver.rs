@@ -27,6 +27,7 @@ use jindou_core::effect::{Effect, Event, Executor, Inbox, Now, Outbox, Stepped};
 use monoio::time::Sleep;
 
 use crate::{
+    conn::Reader,
     conns::Written,
     handle::Handle,
     mesh::Mesh,
@@ -106,7 +107,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
     /// A driver for the shard of this thread. Fails when the system is out of descriptors.
     pub fn new(context: ShardContext, machine: M, executor: E) -> io::Result<Self> {
         let ShardContext { handle, mesh, stop, .. } = context;
-        readiness::watch(&handle)?;
+        readiness::watch(&handle, Reader::resume)?;
         Ok(Self {
             machine,
             executor,

@@ -8,10 +8,8 @@ mod pace;
 
 use std::{
     cell::{Cell, RefCell},
-    future::poll_fn,
     io, mem,
-    os::fd::{AsRawFd, RawFd},
-    task::{Poll, Waker},
+    os::fd::AsRawFd,
     time::Duration,
 };
 
@@ -21,7 +19,7 @@ use mio::{Events, Interest, Token, unix::SourceFd};
 use self::pace::{Beat, Pace};
 use crate::{
     handle::Handle,
-    rt::{self, EventStream},
+    rt::{self, EventStream, ReadHalf},
     sys,
 };
 
@@ -44,13 +42,23 @@ pub(crate) enum Ready {
 /// A connection. epoll tells of each arrival once, so this remembers it.
 struct Place {
     conn: ConnId,
-    reader: Option<Waker>,
+    /// `None` while a task reads.
+    half: Option<ReadHalf>,
     beat: Beat,
     is_ready: bool,
     /// The end stands behind the bytes, and nothing more will be announced.
     has_ended: bool,
     has_urgent: bool,
 }
+
+impl Place {
+    fn ready(&self, usually: Ready) -> Ready {
+        if self.has_urgent { Ready::InPieces } else { usually }
+    }
+}
+
+/// Starts the task that reads a connection to which something has come.
+pub(crate) type Read = fn(Handle, ConnId, ReadHalf, Ready);
 
 pub(crate) struct Readiness {
     epoll: RefCell<mio::Poll>,
@@ -70,7 +78,8 @@ impl Readiness {
     }
 
     /// Watches a socket until it is closed.
-    pub(crate) fn add(&self, conn: ConnId, fd: RawFd, now_ms: u64) -> io::Result<()> {
+    pub(crate) fn add(&self, conn: ConnId, half: ReadHalf, now_ms: u64) -> io::Result<()> {
+        let fd = half.as_raw_fd();
         let token = Token(usize::try_from(conn.0).map_err(io::Error::other)?);
         let interest = Interest::READABLE | Interest::PRIORITY;
         let added = self.epoll.borrow().registry().register(&mut SourceFd(&fd), token, interest);
@@ -87,7 +96,7 @@ impl Readiness {
             let beat = Beat::new(now_ms);
             *place = Some(Place {
                 conn,
-                reader: None,
+                half: Some(half),
                 beat,
                 is_ready: false,
                 has_ended: false,
@@ -97,20 +106,15 @@ impl Readiness {
         Ok(())
     }
 
-    /// Waits until something has come since the last wait.
-    pub(crate) fn wait(&self, conn: ConnId) -> impl Future<Output = Ready> {
-        let mut ready = Ready::Perhaps;
-        poll_fn(move |context| {
-            let mut places = self.places.borrow_mut();
-            let Some(place) = find(&mut places, conn) else { return Poll::Ready(Ready::Perhaps) };
-            if mem::take(&mut place.is_ready) || place.has_ended {
-                return Poll::Ready(if place.has_urgent { Ready::InPieces } else { ready });
-            }
-            // No read is under way, so what is announced from now on is still there.
-            ready = Ready::Surely;
-            place.reader = Some(context.waker().clone());
-            Poll::Pending
-        })
+    /// Keeps a connection that was read until something comes. Gives it back if something has come meanwhile.
+    pub(crate) fn rest(&self, conn: ConnId, half: ReadHalf) -> Option<(ReadHalf, Ready)> {
+        let mut places = self.places.borrow_mut();
+        let Some(place) = find(&mut places, conn) else { return Some((half, Ready::Perhaps)) };
+        if mem::take(&mut place.is_ready) || place.has_ended {
+            return Some((half, place.ready(Ready::Perhaps)));
+        }
+        place.half = Some(half);
+        None
     }
 
     /// A read may have left bytes, which are not announced again.
@@ -120,8 +124,9 @@ impl Readiness {
         }
     }
 
-    /// Wakes the readers of connections to which something has come. Whether there were any.
-    fn look(&self, events: &mut Events, pace: &mut Pace, now_ms: u64) -> bool {
+    /// Has the connections read to which something has come. Whether there were any.
+    fn look(&self, events: &mut Events, pace: &mut Pace, handle: &Handle, read: Read) -> bool {
+        let now_ms = handle.now().mono_ms;
         // It waits for nothing, so no signal interrupts it.
         let _ = self.epoll.borrow_mut().poll(events, Some(Duration::ZERO));
         let mut places = self.places.borrow_mut();
@@ -129,11 +134,12 @@ impl Readiness {
             // A socket may outlive its place for a moment.
             let Some(place) = find(&mut places, ConnId(event.token().0 as u64)) else { continue };
             pace.came(&mut place.beat, now_ms);
-            place.is_ready = true;
             place.has_ended |= event.is_read_closed();
             place.has_urgent |= event.is_priority();
-            if let Some(reader) = place.reader.take() {
-                reader.wake();
+            match place.half.take() {
+                // No read is under way, so what was announced is still there.
+                Some(half) => read(handle.clone(), place.conn, half, place.ready(Ready::Surely)),
+                None => place.is_ready = true,
             }
         }
         !events.is_empty()
@@ -144,19 +150,23 @@ fn find(places: &mut [Option<Place>], conn: ConnId) -> Option<&mut Place> {
     places.get_mut(conn.place())?.as_mut().filter(|place| place.conn == conn)
 }
 
-/// Starts the task that wakes a shard's readers, if it is on `io_uring`.
-pub(crate) fn watch(handle: &Handle) -> io::Result<()> {
+/// Starts the task that starts a shard's readers, if it is on `io_uring`.
+pub(crate) fn watch(handle: &Handle, read: Read) -> io::Result<()> {
     let Some(readiness) = &handle.0.readiness else { return Ok(()) };
     let epoll = EventStream::new(sys::duplicate(&readiness.epoll.borrow().as_raw_fd())?)?;
-    rt::spawn(look_again_and_again(handle.clone(), epoll));
+    rt::spawn(look_again_and_again(handle.clone(), epoll, read));
     Ok(())
 }
 
-async fn look_again_and_again(handle: Handle, epoll: EventStream) {
+async fn look_again_and_again(handle: Handle, epoll: EventStream, read: Read) {
     let Some(readiness) = &handle.0.readiness else { return };
     let (mut events, mut pace) = (Events::with_capacity(EVENT_COUNT), Pace::default());
     while epoll.readable().await.is_ok() {
-        while readiness.look(&mut events, &mut pace, handle.now().mono_ms) && pace.may_pause() {
+        // When all clients send at once, those for which there is no buffer yet need no task.
+        while handle.0.pool.borrow().is_awaited() {
+            handle.next_turn().await;
+        }
+        while readiness.look(&mut events, &mut pace, &handle, read) && pace.may_pause() {
             handle.0.counters.pauses.add(1);
             monoio::time::sleep(PAUSE).await;
         }
