@@ -35,7 +35,8 @@ use jindou_core::id::{NodeId, Slots};
 /// - 4: the newest entries of the log may stand in write-ahead logs alone (`log/wal/mod.rs`).
 /// - 5: several messages may share a row (`keyspace/run.rs`).
 /// - 6: a filter of channels and users (`keyspace/owner.rs`), which the state database makes if it has none.
-pub const FORMAT_VERSION: u32 = 6;
+/// - 7: hints stand in eras, of which those of before are the first (`keyspace/lookup.rs`).
+pub const FORMAT_VERSION: u32 = 7;
 
 const PROGRAM: &str = "jindou";
 const FORMAT_FILE: &str = "FORMAT";

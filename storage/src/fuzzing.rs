@@ -36,6 +36,7 @@ pub fn row(key: &[u8], value: &[u8]) {
     }
     let _ = (install::parse_key(key), install::decode(value), keyspace::run::decode(key, value));
     let _ = (lookup::parse_number(key), lookup::decode(value).map(Iterator::count));
+    let _ = lookup::Era::decode(value);
     let _ = (owner::Word::decode(key, value), Table::ALL.map(|table| owner::prefix_of(table, key)));
     let _ = (log_entry::parse_key(key), log_carried::parse_key(key), log_carried::decode(value));
     let _ = (log_meta::parse_key(key), log_meta::decode(value), log_meta::decode_purged(value));

@@ -9,7 +9,7 @@ use std::{
 };
 
 use jindou_core::id::{NodeId, Slots};
-use jindou_storage::dir::{DataDir, DirError};
+use jindou_storage::dir::{DataDir, DirError, FORMAT_VERSION};
 use nix::unistd::{Uid, setfsuid};
 
 const NODE: NodeId = NodeId(3);
@@ -94,9 +94,10 @@ fn any_other_file_is_foreign_too() {
 #[test]
 fn a_newer_format_is_left_to_the_newer_build() {
     let dir = tempfile::tempdir().unwrap();
-    let text = "jindou\nformat: 7\nsomething: new\n";
-    fs::write(dir.path().join("FORMAT"), text).unwrap();
-    refused(dir.path(), &["format 7", "reads up to 6", "newer build"]);
+    let newer = format!("format: {}", FORMAT_VERSION + 1);
+    fs::write(dir.path().join("FORMAT"), format!("jindou\n{newer}\nsomething: new\n")).unwrap();
+    let (found, known) = (newer.replace(':', ""), format!("reads up to {FORMAT_VERSION}"));
+    refused(dir.path(), &[&found, &known, "newer build"]);
 }
 
 #[test]
@@ -108,7 +109,7 @@ fn an_older_format_is_upgraded_so_that_older_builds_refuse_it() {
     };
     fs::write(&path, text(1)).unwrap();
     assert_eq!(open(dir.path()).unwrap().created_ms(), 1_700_000_000_000);
-    assert_eq!(fs::read_to_string(&path).unwrap(), text(6));
+    assert_eq!(fs::read_to_string(&path).unwrap(), text(FORMAT_VERSION));
 }
 
 #[test]

@@ -31,6 +31,7 @@ const HASHES: [u128; FORMAT_VERSION as usize] = [
     110_852_929_240_539_051_818_157_204_591_685_581_190,
     110_852_929_240_539_051_818_157_204_591_685_581_190,
     110_852_929_240_539_051_818_157_204_591_685_581_190,
+    110_852_929_240_539_051_818_157_204_591_685_581_190,
 ];
 
 fn fixture(version: u32) -> std::path::PathBuf {
@@ -124,7 +125,7 @@ fn make(path: &Path) {
     for part in [1..=LAST / 2, LAST / 2 + 1..=LAST] {
         let options = StateOptions {
             memtable_size_max: 8_000,
-            new_hints_max: 50,
+            new_hints_max: 1,
             ..StateOptions::new(dir.state(), dir.install())
         };
         let state =

@@ -5,17 +5,21 @@
 //! ```text
 //! lookup_new  key    number u64, counts up from 1         a row per commit, of all slots
 //!             value  hints of 16 bytes: digest u64 | seq u64
-//! lookup      key    slot u16 | group u8 | number u64     that of the first commit in the row
+//! lookup      key    era | slot u16 | group u8 | number u64     that of the first commit in the row
 //!             value  hints of one slot and group of many commits, ascending
+//! era         nothing for the first, then 128 u8 | its number u32
 //! ```
 //!
 //! A digest begins with the slot and the group. It only proposes: the message that is read decides.
 //! write  the state lane          read  lookups
 //! life   in `lookup_new` until the hints stand in `lookup`, there as long as the messages
 //!
-//! Two more keys stand in `lookup_new`: [`FIRST`] says from which number on rows count, and
-//! [`COMPLETE`] that every message has its hints: a directory of before there were any gets them
-//! when it is opened.
+//! Digests are spread evenly, so compaction would merge new rows with all old ones. An [`Era`] holds a few million hints and
+//! stands behind the last one, which is never written again.
+//!
+//! Three more keys stand in `lookup_new`: [`FIRST`] says from which number on rows count, [`ERA`] which era is being filled
+//! (number u32 | hints in it u64; the first, if it is missing), and [`COMPLETE`] that every message has its hints: a directory
+//! of before there were any gets them when it is opened.
 
 use std::hash::Hasher as _;
 
@@ -35,9 +39,12 @@ pub(crate) const NAME: &str = "lookup";
 /// What had two rows per message before there were hints.
 pub(crate) const OLD_NAMES: [&str; 2] = ["message_id", "message_number"];
 
-// Both sort before all numbers.
+// All three sort before all numbers.
 pub(crate) const FIRST: [u8; 1] = [0];
 pub(crate) const COMPLETE: [u8; 2] = [0; 2];
+pub(crate) const ERA: [u8; 3] = [0; 3];
+/// No slot's number begins with it.
+const LATER_ERA: u8 = 128;
 
 /// How many bits below the slot make the group.
 const GROUP_BITS: u32 = 8;
@@ -64,7 +71,30 @@ impl Hint {
 
     /// What hints of one row of `lookup` have in common.
     pub(crate) fn group(self) -> u64 {
-        self.digest >> GROUP_SHIFT
+        group_of(self.digest)
+    }
+}
+
+pub(crate) fn group_of(digest: u64) -> u64 {
+    digest >> GROUP_SHIFT
+}
+
+/// The part of `lookup` that is being filled.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Era {
+    pub(crate) number: u32,
+    pub(crate) hint_count: u64,
+}
+
+impl Era {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        Writer::with_capacity(12).u32(self.number).u64(self.hint_count).done()
+    }
+
+    pub(crate) fn decode(value: &[u8]) -> Result<Self, StorageError> {
+        whole(NEW_NAME, "era", value, |value| {
+            Some(Self { number: value.u32()?, hint_count: value.u64()? })
+        })
     }
 }
 
@@ -99,15 +129,27 @@ pub(crate) fn parse_number(bytes: &[u8]) -> Result<u64, StorageError> {
     whole(NEW_NAME, "number", bytes, |bytes| bytes.u64())
 }
 
-/// How the keys of all rows of `lookup` begin that may hold a digest.
-pub(crate) fn prefix(digest: u64) -> [u8; 3] {
+fn of_era(era: u32) -> Writer {
+    let key = Writer::with_capacity(16);
+    if era == 0 { key } else { key.u8(LATER_ERA).u32(era) }
+}
+
+/// How the keys of a slot's rows of an era begin.
+pub(crate) fn slot_prefix(era: u32, slot: SlotId) -> Vec<u8> {
+    of_era(era).slot(slot).done()
+}
+
+/// How the keys of all rows of an era begin that may hold a digest.
+pub(crate) fn prefix(era: u32, digest: u64) -> Vec<u8> {
     let [first, second, third, ..] = digest.to_be_bytes();
-    [first, second, third]
+    of_era(era).bytes(&[first, second, third]).done()
 }
 
 /// The key of a row of `lookup`.
-pub(crate) fn key(digest: u64, number: u64) -> Vec<u8> {
-    Writer::with_capacity(11).bytes(&prefix(digest)).u64(number).done()
+pub(crate) fn key(era: u32, digest: u64, number: u64) -> Vec<u8> {
+    let mut key = prefix(era, digest);
+    key.extend(number.to_be_bytes());
+    key
 }
 
 pub(crate) fn encode(hints: &[Hint]) -> Vec<u8> {
@@ -136,9 +178,25 @@ mod tests {
     use super::*;
     use crate::testing::any_message;
 
+    #[test]
+    fn golden_bytes() {
+        let digest = 0x0015_abcd << 32;
+        assert_eq!(key(0, digest, 7), [0, 0x15, 0xab, 0, 0, 0, 0, 0, 0, 0, 7]);
+        assert_eq!(key(2, digest, 7), [128, 0, 0, 0, 2, 0, 0x15, 0xab, 0, 0, 0, 0, 0, 0, 0, 7]);
+        let (era, value) = (Era { number: 2, hint_count: 9 }, [0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 9]);
+        assert_eq!((era.encode(), Era::decode(&value).unwrap()), (value.to_vec(), era));
+    }
+
     proptest! {
         #[test]
-        fn the_hints_of_a_message_lead_to_it(message in any_message(), slot: u16, number: u64) {
+        fn an_era_stands_behind_the_last(era in 0..u32::MAX, slot in 0..4096_u16, a: u64, b: u64) {
+            prop_assert!(key(era, within(SlotId(slot), a), u64::MAX) < key(era + 1, b, 0));
+        }
+
+        #[test]
+        fn the_hints_of_a_message_lead_to_it(
+            message in any_message(), slot: u16, number: u64, era in 0..3_u32,
+        ) {
             let slot = SlotId(slot);
             let hints: Vec<Hint> = Hint::of(slot, &message).collect();
             let mut digests = vec![of_id(slot, message.id)];
@@ -150,9 +208,9 @@ mod tests {
             prop_assert_eq!(&hints, &expected.collect::<Vec<_>>());
             prop_assert_eq!(&decode(&encode(&hints)).unwrap().collect::<Vec<_>>(), &hints);
             for hint in hints {
-                let key = key(hint.digest, number);
-                prop_assert!(key.starts_with(&slot.0.to_be_bytes()));
-                prop_assert!(key.starts_with(&prefix(hint.digest)));
+                let key = key(era, hint.digest, number);
+                prop_assert!(key.starts_with(&slot_prefix(era, slot)));
+                prop_assert!(key.starts_with(&prefix(era, hint.digest)));
                 prop_assert_eq!(parse_number(key.last_chunk::<8>().unwrap()).unwrap(), number);
             }
         }
@@ -161,7 +219,7 @@ mod tests {
         fn a_group_is_what_shares_a_prefix(a: u64, b: u64, same: bool) {
             let b = if same { a >> GROUP_SHIFT << GROUP_SHIFT | b >> (64 - GROUP_SHIFT) } else { b };
             let [a, b] = [a, b].map(|digest| Hint { digest, seq: 0 });
-            prop_assert_eq!(a.group() == b.group(), prefix(a.digest) == prefix(b.digest));
+            prop_assert_eq!(a.group() == b.group(), prefix(1, a.digest) == prefix(1, b.digest));
             prop_assert!(!same || a.group() == b.group());
         }
 
@@ -169,6 +227,7 @@ mod tests {
         fn garbage_is_an_error_and_never_a_panic(bytes: Vec<u8>) {
             prop_assert_eq!(decode(&bytes).is_ok(), bytes.len() % HINT_SIZE == 0);
             prop_assert_eq!(parse_number(&bytes).is_ok(), bytes.len() == 8);
+            prop_assert_eq!(Era::decode(&bytes).is_ok(), bytes.len() == 12);
         }
     }
 }

@@ -9,7 +9,7 @@
 //!
 //! A row per message and digest would cost each of them an insert into the tree and its way through
 //! every compaction. Whoever looks something up reads all of `lookup_new`, a few MiB at most, and one
-//! range of `lookup`: a 4,096th of all hints with 16 slots.
+//! range of each era of `lookup`: a 4,096th of all hints with 16 slots.
 
 use std::mem;
 
@@ -17,7 +17,7 @@ use fjall::{Keyspace, OwnedWriteBatch, Readable as _, Snapshot};
 
 use crate::{
     error::{StorageError, read_error},
-    keyspace::lookup::{self, Hint},
+    keyspace::lookup::{self, Era, Hint},
 };
 
 /// What a row of `lookup_new` costs whoever reads it, in hints.
@@ -25,6 +25,9 @@ const COMMIT_WEIGHT: usize = 32;
 /// For each hint that a commit brings so many go to their places: all have gone before half as many
 /// as they are have gathered again.
 const PLACED_PER_NEW: usize = 2;
+/// An era holds so many times the hints that gather: 64 MiB, a table of the tree. Shorter ones cost who looks something up more
+/// ranges, longer ones cost compaction more.
+const GATHERINGS_PER_ERA: u64 = 32;
 
 /// The two keyspaces; cheap to clone.
 #[derive(Clone)]
@@ -43,6 +46,7 @@ pub(super) struct Lookups {
     /// What commits have written since `gathered_from`.
     gathered: Vec<Hint>,
     gathered_from: u64,
+    era: Era,
     placing: Option<Placing>,
 }
 
@@ -61,6 +65,12 @@ impl LookupTables {
     fn first(&self, view: &Snapshot) -> Result<u64, StorageError> {
         let first = view.get(&self.new, lookup::FIRST).map_err(read_error)?;
         first.map_or(Ok(1), |number| lookup::parse_number(&number))
+    }
+
+    /// The last era.
+    pub(super) fn era(&self, view: &Snapshot) -> Result<Era, StorageError> {
+        let era = view.get(&self.new, lookup::ERA).map_err(read_error)?;
+        era.map_or(Ok(Era::default()), |era| Era::decode(&era))
     }
 
     /// Goes through all hints that have no place yet. Gives the number of the next commit.
@@ -91,9 +101,11 @@ impl LookupTables {
                 found.push(hint);
             }
         })?;
-        for group in digests.chunk_by(|a, b| lookup::prefix(*a) == lookup::prefix(*b)) {
+        let last_era = self.era(view)?.number;
+        for group in digests.chunk_by(|a, b| lookup::group_of(*a) == lookup::group_of(*b)) {
             let Some(first) = group.first() else { continue };
-            for row in view.prefix(&self.placed, lookup::prefix(*first)) {
+            let rows_of = |era| view.prefix(&self.placed, lookup::prefix(era, *first));
+            for row in (0..=last_era).flat_map(rows_of) {
                 let (_, value) = row.into_inner().map_err(read_error)?;
                 let hints = lookup::decode(&value)?;
                 found.extend(hints.filter(|hint| group.binary_search(&hint.digest).is_ok()));
@@ -116,7 +128,13 @@ impl Lookups {
         let mut gathered = Vec::new();
         let gathered_from = tables.first(view)?;
         let number = tables.each_new(view, |hint| gathered.push(hint))?;
-        Ok(Self { tables, gathered_max, number, gathered, gathered_from, placing: None })
+        let era = tables.era(view)?;
+        Ok(Self { tables, gathered_max, number, gathered, gathered_from, era, placing: None })
+    }
+
+    /// The number of the last era.
+    pub(super) fn last_era(&self) -> u32 {
+        self.era.number
     }
 
     /// Writes the hints of a commit, and some of those of before to their places. Gives about how
@@ -141,12 +159,25 @@ impl Lookups {
         }
         if let Some(placing) = &mut self.placing {
             let count = PLACED_PER_NEW * hints.len().max(COMMIT_WEIGHT);
-            size += placing.go_on(&self.tables, batch, count);
-            if placing.is_done() {
-                self.placing = None;
-            }
+            size += placing.go_on(&self.tables, self.era.number, batch, count);
+        }
+        if let Some(placed) = self.placing.take_if(|placing| placing.rest().is_empty()) {
+            self.clear_up(&placed, batch);
         }
         size as u64
+    }
+
+    /// All hints of some commits have their places. An era ends only now: see [`Placing::go_on`].
+    fn clear_up(&mut self, placed: &Placing, batch: &mut OwnedWriteBatch) {
+        for number in placed.from..placed.to {
+            batch.remove(&self.tables.new, lookup::new_key(number));
+        }
+        batch.insert(&self.tables.new, lookup::FIRST, lookup::new_key(placed.to));
+        self.era.hint_count = self.era.hint_count.saturating_add(placed.hints.len() as u64);
+        if self.era.hint_count / GATHERINGS_PER_ERA >= self.gathered_max as u64 {
+            self.era = Era { number: self.era.number.saturating_add(1), hint_count: 0 };
+        }
+        batch.insert(&self.tables.new, lookup::ERA, self.era.encode());
     }
 }
 
@@ -155,13 +186,15 @@ impl Placing {
         self.hints.get(self.placed..).unwrap_or_default()
     }
 
-    fn is_done(&self) -> bool {
-        self.rest().is_empty()
-    }
-
-    /// Writes rows until they hold `count` hints, and clears up after the last. A process that ends
-    /// before it begins anew: its rows have the same keys and hold at least the same hints.
-    fn go_on(&mut self, tables: &LookupTables, batch: &mut OwnedWriteBatch, count: usize) -> usize {
+    /// Writes rows until they hold `count` hints. A process that ends before the last begins anew: its rows have the same keys
+    /// and hold at least the same hints.
+    fn go_on(
+        &mut self,
+        tables: &LookupTables,
+        era: u32,
+        batch: &mut OwnedWriteBatch,
+        count: usize,
+    ) -> usize {
         let (before, mut size) = (self.placed, 0);
         let groups = self.rest().chunk_by(|a, b| a.group() == b.group());
         let mut placed = before;
@@ -170,19 +203,14 @@ impl Placing {
                 break;
             }
             if let Some(first) = group.first() {
-                let (key, value) = (lookup::key(first.digest, self.from), lookup::encode(group));
+                let key = lookup::key(era, first.digest, self.from);
+                let value = lookup::encode(group);
                 size += key.len() + value.len();
                 batch.insert(&tables.placed, key, value);
             }
             placed += group.len();
         }
         self.placed = placed;
-        if self.is_done() {
-            for number in self.from..self.to {
-                batch.remove(&tables.new, lookup::new_key(number));
-            }
-            batch.insert(&tables.new, lookup::FIRST, lookup::new_key(self.to));
-        }
         size
     }
 }
@@ -230,7 +258,7 @@ mod tests {
     fn hint_count(store: &StateStore) -> usize {
         let (tables, view, mut count) = (&store.tables().lookups, store.snapshot(), 0);
         tables.each_new(&view, |_| count += 1).unwrap();
-        for row in view.prefix(&tables.placed, SLOT.0.to_be_bytes()) {
+        for row in view.iter(&tables.placed) {
             count += lookup::decode(&row.value().unwrap()).unwrap().count();
         }
         count

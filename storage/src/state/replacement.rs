@@ -19,7 +19,10 @@ use super::{
     owners::Changed,
     store::StateStore,
 };
-use crate::keyspace::{Stored, Table, lookup::Hint};
+use crate::{
+    keyspace::{Stored, Table, lookup::Hint},
+    scan::KeyRange,
+};
 
 /// So many old rows go at a time.
 const REMOVE_COUNT: usize = 2_000;
@@ -48,9 +51,9 @@ pub(super) struct Replacement {
 /// Up to here old rows are gone.
 #[derive(Default)]
 struct Removed {
-    /// How many keyspaces have none left.
-    keyspace_count: usize,
-    /// Of the next keyspace: the last key that went.
+    /// How many of the slot's ranges have none left.
+    range_count: usize,
+    /// Of the next range: the last key that went.
     key: Option<UserKey>,
 }
 
@@ -124,44 +127,35 @@ impl Removed {
     /// Removes some more rows of a slot. Whether none is left. New hints for its messages stay: they lead
     /// nowhere.
     fn go_on(&mut self, slot: SlotId, store: &mut StateStore) -> fjall::Result<bool> {
-        let tables = store.tables().clone();
-        let keyspaces = Table::ALL.iter().map(|table| tables.get(*table));
-        let keyspaces = keyspaces.chain([&tables.lookups.placed]);
         let mut count = REMOVE_COUNT;
-        for keyspace in keyspaces.skip(self.keyspace_count) {
-            let keys = self.next_keys(slot, keyspace, store, count)?;
+        for (keyspace, prefix) in store.ranges_of(slot).into_iter().skip(self.range_count) {
+            let keys = self.next_keys(&prefix, &keyspace, store, count)?;
             count -= keys.len();
             self.key = keys.last().cloned();
-            store.remove(keyspace, keys)?;
+            store.remove(&keyspace, keys)?;
             if count == 0 {
                 return Ok(false);
             }
-            (self.keyspace_count, self.key) = (self.keyspace_count + 1, None);
+            (self.range_count, self.key) = (self.range_count + 1, None);
         }
         Ok(true)
     }
 
     fn next_keys(
         &self,
-        slot: SlotId,
+        prefix: &[u8],
         keyspace: &Keyspace,
         store: &StateStore,
         count: usize,
     ) -> fjall::Result<Vec<UserKey>> {
-        let prefix = slot.0.to_be_bytes();
+        let KeyRange((start, end)) = KeyRange::of(prefix);
         // What went is not walked over again.
-        let from = match &self.key {
-            Some(key) => Bound::Excluded(key.to_vec()),
-            None => Bound::Included(prefix.to_vec()),
-        };
-        let end = slot.0.checked_add(1).map(|next| next.to_be_bytes().to_vec());
-        let range = (from, end.map_or(Bound::Unbounded, Bound::Excluded));
-        let rows = store.snapshot().range(keyspace, range);
+        let from = self.key.as_ref().map_or(start, |key| Bound::Excluded(key.to_vec()));
+        let rows = store.snapshot().range(keyspace, (from, end));
         let keys = rows.take(count).map(fjall::Guard::key);
         // The number of a commit stands between two slots.
-        let is_own = |key: &fjall::Result<UserKey>| {
-            key.as_ref().map_or(true, |key| key.starts_with(&prefix))
-        };
+        let is_own =
+            |key: &fjall::Result<UserKey>| key.as_ref().map_or(true, |key| key.starts_with(prefix));
         keys.take_while(is_own).collect()
     }
 }

@@ -7,7 +7,7 @@ use fjall::{
     Readable as _, Snapshot, UserKey,
     config::{BlockSizePolicy, FilterPolicy},
 };
-use jindou_core::row::Row;
+use jindou_core::{id::SlotId, row::Row};
 
 use super::{
     StateOptions,
@@ -146,6 +146,14 @@ impl StateStore {
 
     pub(super) fn tables(&self) -> &Tables {
         &self.tables
+    }
+
+    /// Each keyspace that has rows of a slot, and how their keys begin.
+    pub(super) fn ranges_of(&self, slot: SlotId) -> Vec<(Keyspace, Vec<u8>)> {
+        let rows = Table::ALL.map(|table| (self.tables.get(table), slot.0.to_be_bytes().to_vec()));
+        let hints = (0..=self.lookups.last_era())
+            .map(|era| (&self.tables.lookups.placed, lookup::slot_prefix(era, slot)));
+        rows.into_iter().chain(hints).map(|(keyspace, prefix)| (keyspace.clone(), prefix)).collect()
     }
 
     /// What is committed now, and stays as it is while it is held.

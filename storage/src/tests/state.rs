@@ -1,5 +1,6 @@
 //! Stories of the state, on the lane and on its twin in memory.
 
+mod eras;
 mod owners;
 mod snapshots;
 mod twins;

@@ -1,0 +1,85 @@
+//! Hints for finding messages stand in eras (`keyspace/lookup.rs`).
+
+use std::{collections::BTreeSet, ops::RangeInclusive, path::Path, sync::Arc};
+
+use jindou_core::{
+    id::SlotId,
+    row::{Row, Sought},
+};
+
+use super::{
+    SLOT, find, group, message, options, persist,
+    snapshots::{chunks, install},
+};
+use crate::{
+    StateLane, StateOptions, StateStorage,
+    keyspace::lookup,
+    tests::{Client, no_failure},
+};
+
+const NEIGHBOUR: SlotId = SlotId(SLOT.0 + 1);
+
+/// An era has 32 hints.
+fn lane(path: &Path) -> StateLane {
+    let options = StateOptions { new_hints_max: 1, ..options(path) };
+    StateLane::open(&options, no_failure(), Arc::new(|_| {})).unwrap()
+}
+
+/// A commit for each message.
+fn store(lane: &StateLane, client: &Client, slot: SlotId, seqs: RangeInclusive<u64>) {
+    for seq in seqs {
+        lane.persist(persist(slot, seq, vec![Row::Message(message(seq, 5))]), &client.sender);
+        lane.sync(client.done());
+        client.last().unwrap();
+    }
+}
+
+fn all_are_found(lane: &StateLane, client: &Client, seqs: RangeInclusive<u64>) {
+    for seq in seqs {
+        let id = i64::try_from(seq).unwrap() * 1000;
+        let sought = vec![Sought::Id(id), Sought::Newest(format!("no-{seq}").into())];
+        assert_eq!(find(lane, client, group(), sought), [Some(seq), Some(seq)]);
+    }
+}
+
+/// The eras in which a slot has hints, and the seqs that they name.
+fn placed(path: &Path, slot: SlotId) -> (BTreeSet<u32>, BTreeSet<u64>) {
+    let database = fjall::Database::builder(path.join("state")).open().unwrap();
+    let keyspace = database.keyspace(lookup::NAME, Default::default).unwrap();
+    let (mut eras, mut seqs) = (BTreeSet::new(), BTreeSet::new());
+    for era in 0..20 {
+        for row in keyspace.prefix(lookup::slot_prefix(era, slot)) {
+            eras.insert(era);
+            seqs.extend(lookup::decode(&row.value().unwrap()).unwrap().map(|hint| hint.seq));
+        }
+    }
+    (eras, seqs)
+}
+
+#[test]
+fn messages_of_all_eras_are_found_and_a_start_goes_on_in_the_last() {
+    let (dir, client) = (tempfile::tempdir().unwrap(), Client::new());
+    for last in [10, 20, 30, 40, 50] {
+        let lane = lane(dir.path());
+        store(&lane, &client, SLOT, last - 9..=last);
+        all_are_found(&lane, &client, 1..=last);
+    }
+    assert_eq!(placed(dir.path(), SLOT), ((0..=3).collect(), (1..=50).collect()));
+}
+
+#[test]
+fn a_snapshot_replaces_the_hints_of_its_slot_in_every_era() {
+    let (dir, client) = (tempfile::tempdir().unwrap(), Client::new());
+    let lane = lane(dir.path());
+    store(&lane, &client, SLOT, 1..=3);
+    let early = chunks(&lane, &client, SLOT);
+    for seq in 4..=35 {
+        store(&lane, &client, SLOT, seq..=seq);
+        store(&lane, &client, NEIGHBOUR, seq..=seq);
+    }
+    install(&lane, &client, SLOT, &early).unwrap();
+    all_are_found(&lane, &client, 1..=3);
+    drop(lane);
+    assert_eq!(placed(dir.path(), SLOT), ([4].into(), (1..=3).collect()));
+    assert_eq!(placed(dir.path(), NEIGHBOUR), ((0..=4).collect(), (4..=35).collect()));
+}
