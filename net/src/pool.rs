@@ -40,11 +40,6 @@ impl BufferPool {
         }
     }
 
-    /// Whether a task waits for a buffer.
-    pub(crate) fn is_awaited(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-
     /// Takes a buffer back. One that has grown is not kept.
     pub(crate) fn give_back(&mut self, mut buffer: Vec<u8>) {
         self.lent_count -= 1;
