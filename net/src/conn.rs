@@ -119,7 +119,7 @@ impl Reader {
         if end.is_none() && !is_drained {
             shared.readiness.as_ref()?.keep(self.conn);
             // A peer that sends without a pause must not keep the others waiting.
-            self.handle.next_turn().await;
+            self.handle.pause().await;
         }
         end
     }
@@ -140,8 +140,8 @@ impl Reader {
             let turn_now = self.handle.0.gate.turn();
             count = if turn == turn_now { count + 1 } else { 1 };
             turn = turn_now;
-            if count >= READ_COUNT_MAX {
-                self.handle.next_turn().await;
+            if count >= READ_COUNT_MAX || !self.has_room() {
+                self.handle.pause().await;
             }
         }
     }
@@ -169,13 +169,17 @@ impl Reader {
         }
     }
 
+    fn has_room(&self) -> bool {
+        let shared = &self.handle.0;
+        !shared.gate.is_shut()
+            && shared.inbox.borrow().bytes.len() <= shared.settings.inbox_size_max
+    }
+
     /// Waits while the next step has enough to do already; and, before a part of a handshake, while
     /// this turn has seen enough of them: each may cost a signature.
     async fn wait_for_room(&self) {
         let shared = &self.handle.0;
-        while shared.gate.is_shut()
-            || shared.inbox.borrow().bytes.len() > shared.settings.inbox_size_max
-        {
+        while !self.has_room() {
             shared.gate.pass(shared.gate.turn()).await;
         }
         if shared.has_tls.get() {

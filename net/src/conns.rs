@@ -5,11 +5,11 @@
 //!            Effect::Close, or the peer's FIN       output sent → FIN
 //!   Open ───────────────────────────────► Closing ─────────────────► (peer's FIN) ──► gone
 //!     │ output over its bound, send failed    │ time is up
-//!     └──────────────► Dead ◄─────────────────┘   shut down both ways; its tasks end ──► gone
+//!     └──────────────► Dead ◄─────────────────┘   shut down both ways; read and send end ──► gone
 //! ```
 //!
-//! A place is given to a new connection, with the next generation, when neither task of the old
-//! one is left.
+//! A place is given to a new connection, with the next generation, when the end of the old one has been
+//! read and no send is under way.
 
 mod named;
 mod tls;
@@ -57,7 +57,7 @@ struct Conn {
     is_writable: bool,
     /// In the list of those with something to flush or to settle.
     dirty: bool,
-    /// Its reader lives.
+    /// Its end has not been read yet.
     reading: bool,
     /// What waits for the send under way to end.
     output: Vec<u8>,
@@ -282,7 +282,7 @@ impl Conns {
         }
     }
 
-    /// Cuts a connection off. Its tasks notice and end.
+    /// Cuts a connection off. Its next read and its send fail.
     pub(crate) fn kill(&mut self, id: ConnId) {
         let Some(conn) = self.get(id) else {
             return;
@@ -381,7 +381,7 @@ impl Conns {
     }
 
     /// Sends FIN when the output of a closing connection has left, and forgets a connection that
-    /// has no task left.
+    /// is neither read nor written any more.
     fn settle(&mut self, id: ConnId) {
         let Some(conn) = self.get(id) else {
             return;

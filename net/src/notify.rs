@@ -64,18 +64,18 @@ impl Gate {
         self.turn.get()
     }
 
-    /// Starts the next turn. While `shut`, those who wait stay.
+    /// Starts the next turn. While `shut`, those who wait stay; else they come before those who have had their share.
     pub(crate) fn next(&self, shut: bool) {
         self.turn.set(self.turn.get() + 1);
         self.shut.set(shut);
-        for waker in std::mem::take(&mut *self.yielding.borrow_mut()) {
-            waker.wake();
-        }
         if !shut {
             let waiting = std::mem::take(&mut *self.waiting.borrow_mut());
             for waker in waiting {
                 waker.wake();
             }
+        }
+        for waker in std::mem::take(&mut *self.yielding.borrow_mut()) {
+            waker.wake();
         }
     }
 

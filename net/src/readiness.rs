@@ -23,8 +23,8 @@ use crate::{
     sys,
 };
 
-/// Connections that one system call names.
-const EVENT_COUNT: usize = 1024;
+/// Connections that one system call names. Each takes a buffer at once, and there is one for each.
+const EVENT_COUNT: usize = 384;
 /// The runtime's clock rounds it up to nearly two, so bytes wait for about one.
 const PAUSE: Duration = Duration::from_millis(1);
 
@@ -58,7 +58,7 @@ impl Place {
 }
 
 /// Starts the task that reads a connection to which something has come.
-pub(crate) type Read = fn(Handle, ConnId, ReadHalf, Ready);
+pub(crate) type StartReader = fn(Handle, ConnId, ReadHalf, Ready);
 
 pub(crate) struct Readiness {
     epoll: RefCell<mio::Poll>,
@@ -125,7 +125,13 @@ impl Readiness {
     }
 
     /// Has the connections read to which something has come. Whether there were any.
-    fn look(&self, events: &mut Events, pace: &mut Pace, handle: &Handle, read: Read) -> bool {
+    fn look(
+        &self,
+        events: &mut Events,
+        pace: &mut Pace,
+        handle: &Handle,
+        start: StartReader,
+    ) -> bool {
         let now_ms = handle.now().mono_ms;
         // It waits for nothing, so no signal interrupts it.
         let _ = self.epoll.borrow_mut().poll(events, Some(Duration::ZERO));
@@ -138,7 +144,7 @@ impl Readiness {
             place.has_urgent |= event.is_priority();
             match place.half.take() {
                 // No read is under way, so what was announced is still there.
-                Some(half) => read(handle.clone(), place.conn, half, place.ready(Ready::Surely)),
+                Some(half) => start(handle.clone(), place.conn, half, place.ready(Ready::Surely)),
                 None => place.is_ready = true,
             }
         }
@@ -151,22 +157,18 @@ fn find(places: &mut [Option<Place>], conn: ConnId) -> Option<&mut Place> {
 }
 
 /// Starts the task that starts a shard's readers, if it is on `io_uring`.
-pub(crate) fn watch(handle: &Handle, read: Read) -> io::Result<()> {
+pub(crate) fn watch(handle: &Handle, start: StartReader) -> io::Result<()> {
     let Some(readiness) = &handle.0.readiness else { return Ok(()) };
     let epoll = EventStream::new(sys::duplicate(&readiness.epoll.borrow().as_raw_fd())?)?;
-    rt::spawn(look_again_and_again(handle.clone(), epoll, read));
+    rt::spawn(look_again_and_again(handle.clone(), epoll, start));
     Ok(())
 }
 
-async fn look_again_and_again(handle: Handle, epoll: EventStream, read: Read) {
+async fn look_again_and_again(handle: Handle, epoll: EventStream, start: StartReader) {
     let Some(readiness) = &handle.0.readiness else { return };
     let (mut events, mut pace) = (Events::with_capacity(EVENT_COUNT), Pace::default());
     while epoll.readable().await.is_ok() {
-        // When all clients send at once, those for which there is no buffer yet need no task.
-        while handle.0.pool.borrow().is_awaited() {
-            handle.next_turn().await;
-        }
-        while readiness.look(&mut events, &mut pace, &handle, read) && pace.may_pause() {
+        while readiness.look(&mut events, &mut pace, &handle, start) && pace.may_pause() {
             handle.0.counters.pauses.add(1);
             monoio::time::sleep(PAUSE).await;
         }

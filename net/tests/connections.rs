@@ -10,8 +10,10 @@
 mod common;
 
 use std::{
+    collections::BTreeMap,
     io::{Read, Write},
     net::{Shutdown, TcpStream},
+    sync::{Arc, Mutex, mpsc},
     time::{Duration, Instant},
 };
 
@@ -91,6 +93,44 @@ fn who_has_filled_a_buffer_to_the_byte_holds_none() {
             streams.iter_mut().for_each(|stream| stream.write_all(&bytes).unwrap());
             streams.iter_mut().for_each(|stream| assert!(read(stream, size) == bytes));
         }
+    }
+}
+
+#[test]
+fn when_a_step_has_room_for_one_read_those_who_flood_take_turns() {
+    const READ_COUNT: usize = 8;
+    for driver in drivers() {
+        let mut plan = Plan::new(driver, 1);
+        plan.net.inbox_size_max = 1;
+        let (reads, order) = mpsc::channel();
+        let held = Arc::new(Mutex::new(()));
+        let hold = Arc::clone(&held);
+        let node = plan.start(move |_| {
+            move |_: Now, inbox: &mut Inbox, _: &mut Outbox| {
+                drop(hold.lock());
+                for event in inbox.events.drain(..) {
+                    if let Event::Bytes { conn, range } = event {
+                        reads.send((conn, range.len())).unwrap();
+                    }
+                }
+                IDLE
+            }
+        });
+        let mut streams = [(); 3].map(|()| node.connect());
+        node.wait_for(3, |counters| counters.open.get());
+        // The shard stands still until all have sent.
+        let guard = held.lock().unwrap();
+        let bytes = vec![b'f'; READ_COUNT * (16 << 10)];
+        streams.iter_mut().for_each(|stream| stream.write_all(&bytes).unwrap());
+        drop(guard);
+        let mut sizes = BTreeMap::new();
+        while sizes.values().all(|size| *size < bytes.len()) {
+            let (conn, size) = order.recv_timeout(PATIENCE).unwrap();
+            *sizes.entry(conn).or_insert(0) += size;
+        }
+        let served = sizes.values().filter(|size| **size >= bytes.len() / 2);
+        assert_eq!(served.count(), 3, "{driver:?}: {sizes:?}");
+        drop((streams, node));
     }
 }
 
