@@ -15,7 +15,7 @@
 //! life   in `lookup_new` until the hints stand in `lookup`, there as long as the messages
 //!
 //! Digests are spread evenly, so compaction would merge new rows with all old ones. An [`Era`] holds a few million hints and
-//! stands behind the last one, which is never written again.
+//! stands behind all earlier ones, which compaction leaves alone then.
 //!
 //! Three more keys stand in `lookup_new`: [`FIRST`] says from which number on rows count, [`ERA`] which era is being filled
 //! (number u32 | hints in it u64; the first, if it is missing), and [`COMPLETE`] that every message has its hints: a directory

@@ -21,7 +21,11 @@ const NEIGHBOUR: SlotId = SlotId(SLOT.0 + 1);
 
 /// An era has 32 hints.
 fn lane(path: &Path) -> StateLane {
-    let options = StateOptions { new_hints_max: 1, ..options(path) };
+    gathering(path, 1)
+}
+
+fn gathering(path: &Path, new_hints_max: usize) -> StateLane {
+    let options = StateOptions { new_hints_max, ..options(path) };
     StateLane::open(&options, no_failure(), Arc::new(|_| {})).unwrap()
 }
 
@@ -42,18 +46,24 @@ fn all_are_found(lane: &StateLane, client: &Client, seqs: RangeInclusive<u64>) {
     }
 }
 
-/// The eras in which a slot has hints, and the seqs that they name.
-fn placed(path: &Path, slot: SlotId) -> (BTreeSet<u32>, BTreeSet<u64>) {
+/// The eras in which a slot has hints, and the seq of each hint, ascending.
+fn placed(path: &Path, slot: SlotId) -> (BTreeSet<u32>, Vec<u64>) {
     let database = fjall::Database::builder(path.join("state")).open().unwrap();
     let keyspace = database.keyspace(lookup::NAME, Default::default).unwrap();
-    let (mut eras, mut seqs) = (BTreeSet::new(), BTreeSet::new());
+    let (mut eras, mut seqs) = (BTreeSet::new(), Vec::new());
     for era in 0..20 {
         for row in keyspace.prefix(lookup::slot_prefix(era, slot)) {
             eras.insert(era);
             seqs.extend(lookup::decode(&row.value().unwrap()).unwrap().map(|hint| hint.seq));
         }
     }
+    seqs.sort_unstable();
     (eras, seqs)
+}
+
+/// A message has two hints.
+fn twice(seqs: RangeInclusive<u64>) -> Vec<u64> {
+    seqs.flat_map(|seq| [seq; 2]).collect()
 }
 
 #[test]
@@ -64,7 +74,37 @@ fn messages_of_all_eras_are_found_and_a_start_goes_on_in_the_last() {
         store(&lane, &client, SLOT, last - 9..=last);
         all_are_found(&lane, &client, 1..=last);
     }
-    assert_eq!(placed(dir.path(), SLOT), ((0..=3).collect(), (1..=50).collect()));
+    assert_eq!(placed(dir.path(), SLOT), ((0..=3).collect(), twice(1..=50)));
+}
+
+#[test]
+fn hints_that_were_on_their_way_at_a_start_get_one_place_in_one_era() {
+    let (dir, client) = (tempfile::tempdir().unwrap(), Client::new());
+    // 400 hints gather. Each commit of one message places 64 of them, and an era has 12,800.
+    let many = |lane: &StateLane, seqs: RangeInclusive<u64>| {
+        let (last, rows) = (*seqs.end(), seqs.map(|seq| Row::Message(message(seq, 5))).collect());
+        lane.persist(persist(SLOT, last, rows), &client.sender);
+        lane.sync(client.done());
+        client.last().unwrap();
+    };
+    let lane = gathering(dir.path(), 400);
+    many(&lane, 1..=12_610);
+    many(&lane, 12_611..=18_900);
+    // These are enough to end the second era, and are placed but in part.
+    many(&lane, 18_901..=19_099);
+    store(&lane, &client, SLOT, 19_100..=19_101);
+    drop(lane);
+    let (eras, seqs) = placed(dir.path(), SLOT);
+    assert_eq!(eras, [0, 1].into());
+    assert!((2 * 18_901..2 * 19_100).contains(&seqs.len()), "{}", seqs.len());
+    let lane = gathering(dir.path(), 400);
+    all_are_found(&lane, &client, 18_890..=19_101);
+    store(&lane, &client, SLOT, 19_102..=19_140);
+    all_are_found(&lane, &client, 18_890..=19_140);
+    drop(lane);
+    let (eras, seqs) = placed(dir.path(), SLOT);
+    assert_eq!(eras, [0, 1, 2].into());
+    assert!(seqs.chunk_by(|a, b| a == b).all(|hints| hints.len() == 2));
 }
 
 #[test]
@@ -80,6 +120,6 @@ fn a_snapshot_replaces_the_hints_of_its_slot_in_every_era() {
     install(&lane, &client, SLOT, &early).unwrap();
     all_are_found(&lane, &client, 1..=3);
     drop(lane);
-    assert_eq!(placed(dir.path(), SLOT), ([4].into(), (1..=3).collect()));
-    assert_eq!(placed(dir.path(), NEIGHBOUR), ((0..=4).collect(), (4..=35).collect()));
+    assert_eq!(placed(dir.path(), SLOT), ([4].into(), twice(1..=3)));
+    assert_eq!(placed(dir.path(), NEIGHBOUR), ((0..=4).collect(), twice(4..=35)));
 }
