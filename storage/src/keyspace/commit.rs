@@ -34,6 +34,16 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::scan::KeyRange;
+
+    /// A snapshot removes all that stands in the range of its slot.
+    #[test]
+    fn the_number_stands_in_no_slots_range() {
+        for slot in 0..=u16::MAX {
+            let KeyRange(range) = KeyRange::of(&slot.to_be_bytes());
+            assert!(!std::ops::RangeBounds::contains(&range, &KEY.to_vec()), "{slot}");
+        }
+    }
 
     proptest! {
         #[test]

@@ -152,11 +152,7 @@ impl Removed {
         // What went is not walked over again.
         let from = self.key.as_ref().map_or(start, |key| Bound::Excluded(key.to_vec()));
         let rows = store.snapshot().range(keyspace, (from, end));
-        let keys = rows.take(count).map(fjall::Guard::key);
-        // The number of a commit stands between two slots.
-        let is_own =
-            |key: &fjall::Result<UserKey>| key.as_ref().map_or(true, |key| key.starts_with(prefix));
-        keys.take_while(is_own).collect()
+        rows.take(count).map(fjall::Guard::key).collect()
     }
 }
 
