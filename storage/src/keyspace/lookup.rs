@@ -183,6 +183,8 @@ mod tests {
         let digest = 0x0015_abcd << 32;
         assert_eq!(key(0, digest, 7), [0, 0x15, 0xab, 0, 0, 0, 0, 0, 0, 0, 7]);
         assert_eq!(key(2, digest, 7), [128, 0, 0, 0, 2, 0, 0x15, 0xab, 0, 0, 0, 0, 0, 0, 0, 7]);
+        assert_eq!(slot_prefix(0, SlotId(0x15)), [0, 0x15]);
+        assert_eq!(slot_prefix(2, SlotId(0x15)), [128, 0, 0, 0, 2, 0, 0x15]);
         let (era, value) = (Era { number: 2, hint_count: 9 }, [0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 9]);
         assert_eq!((era.encode(), Era::decode(&value).unwrap()), (value.to_vec(), era));
     }

@@ -68,7 +68,7 @@ impl LookupTables {
     }
 
     /// The last era.
-    pub(super) fn era(&self, view: &Snapshot) -> Result<Era, StorageError> {
+    fn era(&self, view: &Snapshot) -> Result<Era, StorageError> {
         let era = view.get(&self.new, lookup::ERA).map_err(read_error)?;
         era.map_or(Ok(Era::default()), |era| Era::decode(&era))
     }
@@ -258,7 +258,7 @@ mod tests {
     fn hint_count(store: &StateStore) -> usize {
         let (tables, view, mut count) = (&store.tables().lookups, store.snapshot(), 0);
         tables.each_new(&view, |_| count += 1).unwrap();
-        for row in view.iter(&tables.placed) {
+        for row in view.prefix(&tables.placed, lookup::slot_prefix(0, SLOT)) {
             count += lookup::decode(&row.value().unwrap()).unwrap().count();
         }
         count
