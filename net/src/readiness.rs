@@ -23,7 +23,8 @@ use crate::{
     sys,
 };
 
-/// Connections that one system call names. Each takes a buffer at once, and there is one for each.
+/// Connections that one system call names. Each takes a buffer at once: more would cost memory when all clients send together,
+/// fewer would cost the shard more rounds.
 const EVENT_COUNT: usize = 384;
 /// The runtime's clock rounds it up to nearly two, so bytes wait for about one.
 const PAUSE: Duration = Duration::from_millis(1);

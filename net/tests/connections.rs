@@ -96,6 +96,7 @@ fn who_has_filled_a_buffer_to_the_byte_holds_none() {
     }
 }
 
+/// G18: the answer of a full inbox leaves nobody unread.
 #[test]
 fn when_a_step_has_room_for_one_read_those_who_flood_take_turns() {
     const READ_COUNT: usize = 8;
