@@ -14,7 +14,7 @@ use jindou_storage::{Outcome, StorageError, Wal, WalWrite};
 use monoio::{buf::IoBufMut as _, fs::File};
 use openraft::AsyncRuntime as _;
 
-use crate::{Runtime, lanes::Waiting, types::GroupId};
+use crate::{Runtime, lanes::Waiting, runtime::spawn, types::GroupId};
 
 /// How long to wait for the log lane, which tells nobody when there is room.
 const ROOM_PAUSE: Duration = Duration::from_millis(1);
@@ -54,7 +54,8 @@ impl WalWriter {
         self.last.set(self.wal.borrow_mut().append(group.0, entries));
         self.waiting.borrow_mut().push_back((self.last.get(), waiting));
         if !self.is_writing.replace(true) {
-            crate::group::run_now(self.clone().write_all());
+            // Not at once: what other groups append in the same turn shares the write.
+            spawn(self.clone().write_all());
         }
     }
 
@@ -114,7 +115,7 @@ mod tests {
 
     use futures::{FutureExt as _, channel::oneshot};
     use jindou_core::id::SlotId;
-    use jindou_storage::{LogLane, LogOptions, OnFatal};
+    use jindou_storage::{LogLane, LogOptions, LogStorage as _, OnFatal};
 
     use super::*;
 
@@ -150,6 +151,22 @@ mod tests {
                     }
                 }
             }
+        });
+    }
+
+    #[test]
+    fn the_appends_of_one_turn_share_a_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = open(&dir, Arc::new(|error| panic!("{error}")));
+        Runtime::new(1).block_on(async {
+            let writer = WalWriter::new(log.take_wal().unwrap()).unwrap();
+            let before = log.written();
+            let answers =
+                [append(&writer, 1).await, append(&writer, 2).await, append(&writer, 3).await];
+            for answer in answers {
+                assert!(matches!(answer.await.unwrap(), Ok(Outcome::Done)));
+            }
+            assert_eq!(log.written() - before, 1);
         });
     }
 
