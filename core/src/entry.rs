@@ -9,7 +9,7 @@ use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use crate::{
     channel_info::{ChannelInfo, List, ListChange},
-    id::{ChannelId, Name},
+    id::{ChannelId, Name, OptionalName},
     import::Import,
     message::is_stream,
     stream::{StreamAppend, StreamEvent},
@@ -88,10 +88,10 @@ pub struct NewMessage {
     pub expire: u32,
     /// With the setting bit.
     #[rkyv(with = AsText)]
-    pub topic: Name,
+    pub topic: OptionalName,
     /// Stream number of old clients.
     #[rkyv(with = AsText)]
-    pub stream_no: Name,
+    pub stream_no: OptionalName,
     /// How receivers see the channel, when it can't be derived.
     #[rkyv(with = rkyv::with::Map<AsText>)]
     pub shown: Option<Name>,

@@ -24,7 +24,7 @@ use crate::{
 
 pub(crate) use self::parcel::Plan;
 pub use self::{
-    parcel::{Content, Except, Part, Receipt},
+    parcel::{Conns, Content, Except, Part, Parts, Receipt},
     request::{JwtLogin, Login, Question, ShardRequest, ShardResponse},
     send::{Changed, Epoch, Origin, SendOutcome, SendTask},
 };

@@ -1,6 +1,6 @@
 //! Ids and positions: one newtype each, so that none is taken for another.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, ops::Deref, sync::Arc};
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -11,6 +11,37 @@ pub const MESSAGE_EPOCH_MS: i64 = 1_288_834_974_657;
 
 /// A uid, channel id or client number. Cheap to clone and to send to another shard.
 pub type Name = Arc<str>;
+
+/// A name that is mostly empty, as a topic is. Then it takes no allocation, and no count of references that cores share.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct OptionalName(Option<Name>);
+
+impl From<&str> for OptionalName {
+    #[inline]
+    fn from(text: &str) -> Self {
+        Self((!text.is_empty()).then(|| text.into()))
+    }
+}
+
+impl From<Name> for OptionalName {
+    fn from(name: Name) -> Self {
+        Self((!name.is_empty()).then_some(name))
+    }
+}
+
+impl Deref for OptionalName {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        self.0.as_deref().unwrap_or_default()
+    }
+}
+
+impl fmt::Debug for OptionalName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&**self, f)
+    }
+}
 
 /// About how many bytes a list of names takes.
 pub(crate) fn names_size(names: &[Name]) -> usize {

@@ -8,7 +8,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::{
     channel_info::kind,
     entry::AsText,
-    id::{ChannelId, Name, SYSTEM_UID, person_peer},
+    id::{ChannelId, Name, OptionalName, SYSTEM_UID, person_peer},
     wire::frame::RecvHead,
 };
 
@@ -57,10 +57,10 @@ pub struct Message {
     pub timestamp: i64,
     /// Present when the setting bit says so.
     #[rkyv(with = AsText)]
-    pub topic: Name,
+    pub topic: OptionalName,
     /// The stream number of SENDs of protocol 2..=4 with the stream bit.
     #[rkyv(with = AsText)]
-    pub stream_no: Name,
+    pub stream_no: OptionalName,
     /// The channel id as receivers see it when it can't be derived from the stored one (API
     /// command messages show the base channel, docs/http-api.md#send). Not stored.
     #[rkyv(with = rkyv::with::Map<AsText>)]
@@ -78,9 +78,9 @@ impl Message {
     /// About how many bytes it takes in memory, its ids and names among them.
     pub(crate) fn size(&self) -> usize {
         let Self { channel, from, client_msg_no, topic, stream_no, shown, payload, .. } = self;
-        let names = [&channel.id, from, client_msg_no, topic, stream_no];
-        let names = names.into_iter().chain(shown);
-        160 + payload.len() + names.map(|name| name.len()).sum::<usize>()
+        let names: [&str; _] = [&channel.id, from, client_msg_no, topic, stream_no];
+        let names = names.into_iter().chain(shown.as_deref());
+        160 + payload.len() + names.map(str::len).sum::<usize>()
     }
 
     /// Whether the frames of its receivers can hold it: none of them sees a longer channel id than the stored one.

@@ -68,8 +68,8 @@ pub(crate) fn any_message() -> impl Strategy<Value = Message> {
                 setting,
                 expire,
                 timestamp,
-                topic: topic.into(),
-                stream_no: stream_no.into(),
+                topic: topic.as_str().into(),
+                stream_no: stream_no.as_str().into(),
                 shown: None,
                 payload: Bytes::from(payload),
             }

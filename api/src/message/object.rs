@@ -104,7 +104,8 @@ impl<'a> MessageJson<'a> {
 
 /// About how many bytes a message has as JSON, at least.
 pub(crate) fn size(message: &Message) -> usize {
-    let names = [&message.client_msg_no, &message.from, &message.channel.id, &message.topic];
+    let names: [&str; _] =
+        [&message.client_msg_no, &message.from, &message.channel.id, &message.topic];
     let names: usize = names.iter().map(|name| name.len()).sum();
     320 + names + message.payload.len().div_ceil(3) * 4
 }

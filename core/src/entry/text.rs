@@ -1,6 +1,6 @@
 //! Shared text in archived entries: a [`Name`] is stored as a string.
 
-use std::sync::Arc;
+use std::{ops::Deref, sync::Arc};
 
 use rkyv::{
     Archive, Archived, Deserialize, Place, Resolver, Serialize,
@@ -13,27 +13,31 @@ use rkyv::{
 
 use crate::id::Name;
 
-/// Archives a [`Name`] as a string.
+/// Archives a [`Name`] or an [`OptionalName`](crate::id::OptionalName) as a string.
 #[derive(Debug)]
 pub struct AsText;
 
-impl ArchiveWith<Name> for AsText {
+impl<T: Deref<Target = str>> ArchiveWith<T> for AsText {
     type Archived = ArchivedString;
     type Resolver = StringResolver;
 
-    fn resolve_with(field: &Name, resolver: Self::Resolver, out: Place<Self::Archived>) {
+    fn resolve_with(field: &T, resolver: Self::Resolver, out: Place<Self::Archived>) {
         ArchivedString::resolve_from_str(field, resolver, out);
     }
 }
 
-impl<S: Fallible<Error: Source> + Writer + ?Sized> SerializeWith<Name, S> for AsText {
-    fn serialize_with(field: &Name, serializer: &mut S) -> Result<Self::Resolver, S::Error> {
+impl<T: Deref<Target = str>, S: Fallible<Error: Source> + Writer + ?Sized> SerializeWith<T, S>
+    for AsText
+{
+    fn serialize_with(field: &T, serializer: &mut S) -> Result<Self::Resolver, S::Error> {
         ArchivedString::serialize_from_str(field, serializer)
     }
 }
 
-impl<D: Fallible + ?Sized> DeserializeWith<ArchivedString, Name, D> for AsText {
-    fn deserialize_with(field: &ArchivedString, _: &mut D) -> Result<Name, D::Error> {
+impl<T: for<'a> From<&'a str>, D: Fallible + ?Sized> DeserializeWith<ArchivedString, T, D>
+    for AsText
+{
+    fn deserialize_with(field: &ArchivedString, _: &mut D) -> Result<T, D::Error> {
         Ok(field.as_str().into())
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rkyv::{Archive, Deserialize, Serialize, with};
+use smallvec::SmallVec;
 
 use super::Epoch;
 use crate::{
@@ -23,6 +24,11 @@ pub struct Part {
 /// Recipients grouped by slot.
 pub(crate) type Plan = Arc<[Part]>;
 
+/// The recipients that one shard leads, and the connections that one has. Mostly they stand in the envelope itself: memory
+/// that one core takes and another frees is dear.
+pub type Parts = SmallVec<[Part; 1]>;
+pub type Conns = SmallVec<[ConnId; 2]>;
+
 impl Part {
     /// Groups uids by slot.
     pub(crate) fn plan(uids: Vec<Name>, slot_count: u16) -> Plan {
@@ -42,7 +48,7 @@ pub enum Content {
         #[rkyv(with = Shared)]
         message: SharedMessage,
         /// The recipients.
-        parts: Vec<Part>,
+        parts: Parts,
         /// Who gets no RECV.
         except: Except,
     },
@@ -59,7 +65,7 @@ pub enum Content {
     Push {
         #[rkyv(with = Shared)]
         message: SharedMessage,
-        conns: Vec<ConnId>,
+        conns: Conns,
     },
     /// To the session's shard: it ends, with this DISCONNECT text or without a frame.
     Kick {

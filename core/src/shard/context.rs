@@ -247,8 +247,8 @@ impl Context {
         }
     }
 
-    /// Most topics and stream numbers are empty: one allocation serves all of them.
-    pub(crate) fn short_name(&self, text: &str) -> Name {
-        if text.is_empty() { self.empty.clone() } else { text.into() }
+    /// One allocation serves all empty names.
+    pub(crate) fn empty_name(&self) -> Name {
+        self.empty.clone()
     }
 }

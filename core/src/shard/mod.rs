@@ -139,6 +139,7 @@ impl Shard {
     pub fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
         self.ctx.now = now;
         self.delivery.begin_step();
+        self.send_gate.begin_step();
         std::mem::swap(&mut self.ctx.out, outbox);
         self.slots.begin_step();
         self.slots.take_later_rows(&mut self.ctx, &mut self.store);

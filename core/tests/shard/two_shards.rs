@@ -2,8 +2,8 @@
 //! waits in a ring.
 
 use jindou_core::{
-    channel_info::ChannelInfo,
-    id::{ChannelId, ShardId, SlotId},
+    channel_info::{ChannelInfo, List, ListChange},
+    id::{ChannelId, ShardId, SlotId, person_channel},
     request::{Reply, Request, Target},
     shard::CLUSTER_SLOT,
 };
@@ -58,4 +58,52 @@ fn g7_a_system_account_waits_for_every_shard() {
         let request = Request::ChangeSystems { add: true, uids: vec!["boss".into()] };
         is_answered_only_then(&mut nodes, CLUSTER_SLOT, &request);
     }
+}
+
+/// Sends of one step share the question whether their receiver takes them.
+#[test]
+fn g7_each_send_goes_by_the_deny_list_of_its_own_receiver_and_moment() {
+    let mut nodes = Nodes::new(&[2], 1, 8);
+    (0..8).for_each(|slot| nodes.lead(SlotId(slot), 0));
+    nodes.advance(1_000);
+    let shard_of = |id: &str| ShardId::of(SlotId::of(id, 8), 2);
+    let is_apart = |uid: &String| {
+        shard_of("ann") == shard_of(uid) && shard_of(uid) != shard_of(&person_channel("ann", uid))
+    };
+    let uid = (0..).map(|number| format!("bob{number}")).find(is_apart).unwrap();
+    let channel_shard = other_than(nodes.slot_of(&uid));
+    let [ann, bob] = ["ann", &uid].map(|uid| {
+        let sessions = [nodes.connect_as(0, uid, "one"), nodes.connect_as(0, uid, "two")];
+        sessions.into_iter().find(|session| session.conn.shard() == channel_shard).unwrap()
+    });
+    assert_eq!(nodes.send_wait(ann, &uid, 1, "0").0, 1);
+
+    // The first question is answered, and its answer waits in a ring.
+    nodes.standing = Some((0, ShardId(1 - channel_shard.0)));
+    nodes.send(ann, &uid, 1, "1");
+    nodes.run();
+    nodes.standing = Some((0, channel_shard));
+    let deny = Request::ChangeList {
+        channel: ChannelId::new(uid.as_str(), 1),
+        list: List::Deny,
+        change: ListChange::Add,
+        uids: vec!["ann".into()],
+    };
+    let token = nodes.ask_at((0, shard_of(&uid)), Target::Id(uid.as_str().into()), deny);
+    nodes.run();
+    assert_eq!(nodes.answer(token), Some(Reply::Done));
+
+    nodes.send(ann, &uid, 1, "2");
+    nodes.send(ann, &uid, 1, "3");
+    nodes.send(bob, "ann", 1, "4");
+    nodes.standing = None;
+    nodes.run();
+    let mut reasons = |client| {
+        let mut acks: Vec<_> =
+            nodes.listen(client).0.into_iter().map(|(id, reason, _)| (id, reason)).collect();
+        acks.sort();
+        acks
+    };
+    assert_eq!(reasons(ann), [("1".into(), 1), ("2".into(), 4), ("3".into(), 4)]);
+    assert_eq!(reasons(bob), [("4".into(), 1)]);
 }

@@ -103,7 +103,7 @@ impl Stuff {
             setting: 9,
             expire: 7,
             timestamp: self.time(),
-            topic: self.name.clone(),
+            topic: self.name.clone().into(),
             stream_no: "".into(),
             shown: self.some(self.name.clone()),
             payload: self.payload.clone(),
@@ -129,9 +129,9 @@ impl Stuff {
         let (message, except) = (Arc::new(self.message()), self.except());
         let (conn, text) = (ConnId(self.number), self.some(self.name.clone()));
         vec![
-            Content::Deliver { message: message.clone(), parts: self.parts(), except },
+            Content::Deliver { message: message.clone(), parts: self.parts().into(), except },
             Content::FanOut { message: message.clone(), base: self.channel(), except },
-            Content::Push { message, conns: vec![conn; usize::from(self.small % 9)] },
+            Content::Push { message, conns: vec![conn; usize::from(self.small % 9)].into() },
             Content::Kick { conn, text },
             Content::EndSessions { conns: vec![conn; 2], slots: vec![self.slot()] },
             Content::SendBan { conn, banned: self.flag },

@@ -70,7 +70,7 @@ pub(crate) fn seq_of(key: &[u8]) -> Result<u64, StorageError> {
 /// Room for the key and the value of a message.
 pub(crate) fn row_size(message: &Message) -> usize {
     let Message { channel, from, client_msg_no, topic, stream_no, payload, .. } = message;
-    let texts = [&channel.id, from, client_msg_no, topic, stream_no];
+    let texts: [&str; _] = [&channel.id, from, client_msg_no, topic, stream_no];
     56 + texts.iter().map(|text| text.len()).sum::<usize>() + payload.len()
 }
 
@@ -110,8 +110,8 @@ pub(crate) fn decode(
             expire: value.u32()?,
             from: Name::from(value.text()?),
             client_msg_no: Name::from(value.text()?),
-            topic: Name::from(value.text()?),
-            stream_no: Name::from(value.text()?),
+            topic: value.text()?.into(),
+            stream_no: value.text()?.into(),
             shown: None,
             payload: Bytes::copy_from_slice(value.rest()),
         })

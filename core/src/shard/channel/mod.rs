@@ -24,7 +24,7 @@ use crate::{
         context::Context,
         routing::{Caller, Requester, To},
         slot::{Slots, Waiter},
-        store::{Gated, Store},
+        store::{Channel, Gated, Store},
         systems::Systems,
         task::Task,
     },
@@ -38,6 +38,8 @@ const WAITING_SENDS_MAX: usize = 8_192;
 pub(crate) struct SendGate {
     /// By slot and shard: what has come of its sends.
     inflows: Map<(SlotId, ShardAddr), Inflow>,
+    /// The last question of this step, and its number.
+    asked: Option<(Question, u64)>,
     pub(crate) cursors: Cursors,
 }
 
@@ -70,6 +72,11 @@ pub(crate) struct Judge<'a> {
 }
 
 impl SendGate {
+    /// What was asked in earlier steps may be answered already, by lists that have changed since (G7).
+    pub(crate) fn begin_step(&mut self) {
+        self.asked = None;
+    }
+
     /// A message has come to the slot of its channel.
     pub(crate) fn on_send(
         &mut self,
@@ -137,21 +144,34 @@ impl SendGate {
                 }
             }
             Verdict::Ask(question) => {
-                let to = match &question {
-                    Question::Person { receiver, .. } => ctx.slot_of(receiver),
-                    Question::Member { channel, .. } | Question::Commands { base: channel, .. } => {
-                        ctx.slot_of(&channel.id)
-                    }
-                };
-                let requester = Requester::Gate(channel_id.clone());
-                let id = ctx.ask(ShardRequest::Question(question), To::Slot(to), requester);
                 if let Some(channel) = judge.store.loaded_channel(&channel_id) {
-                    let question = Some(id);
+                    let question = Some(self.ask(ctx, channel, question));
                     let gated = Gated { task, epoch, question, verdict: None, opens_sender: false };
                     channel.push_gated(gated);
                 }
             }
         }
+    }
+
+    /// Asks another slot, and gives the question's number. Sends in a row share one: they have all come before it leaves.
+    fn ask(&mut self, ctx: &mut Context, channel: &Channel, question: Question) -> u64 {
+        if let Some((asked, id)) = &self.asked
+            && *asked == question
+            && channel.last_waits_for(*id)
+        {
+            return *id;
+        }
+        let (to, is_shared) = match &question {
+            Question::Person { receiver, .. } => (ctx.slot_of(receiver), true),
+            Question::Member { channel, .. } => (ctx.slot_of(&channel.id), true),
+            // Its answer may be for one command only.
+            Question::Commands { base, .. } => (ctx.slot_of(&base.id), false),
+        };
+        let (request, requester) =
+            (ShardRequest::Question(question.clone()), Requester::Gate(channel.id.clone()));
+        let id = ctx.ask(request, To::Slot(to), requester);
+        self.asked = is_shared.then_some((question, id));
+        id
     }
 
     /// The answer: what stands at the gate goes on as far as it is decided, in order.

@@ -48,6 +48,15 @@ impl World {
         gate.on_send(ctx, &mut Judge { store, slots, systems }, (Arc::new(task), epoch, after));
     }
 
+    /// The questions that were asked since.
+    fn asked(&mut self) -> Vec<u64> {
+        let requests = self.ctx.local.drain(..).filter_map(|task| match task {
+            Task::Envelope(Envelope::Request { id, .. }) => Some(id),
+            _ => None,
+        });
+        requests.collect()
+    }
+
     /// The receiver's slot has answered the question.
     fn answer(&mut self, question: u64, code: Code) {
         let Self { ctx, gate, store, slots, systems, channel } = self;
@@ -75,14 +84,27 @@ impl World {
 fn a_send_waits_behind_one_that_another_slot_has_to_judge() {
     let mut world = World::new(ChannelId::new("a@b", kind::PERSON));
     world.send(1, (1, 1), false);
-    let asked = world.ctx.local.iter().find_map(|task| match task {
-        Task::Envelope(Envelope::Request { id, .. }) => Some(*id),
-        _ => None,
-    });
+    let [asked] = world.asked().try_into().unwrap();
     world.send(1, (2, 1), true);
     assert!(world.answered().is_empty(), "the second would pass at once");
-    world.answer(asked.unwrap(), Code::InBlacklist);
+    world.answer(asked, Code::InBlacklist);
     assert_eq!(world.answered(), [(1, Some(Code::InBlacklist)), (2, Some(Code::Success))]);
+}
+
+#[test]
+fn sends_of_one_step_share_a_question_and_a_later_one_has_its_own() {
+    let mut world = World::new(ChannelId::new("a@b", kind::PERSON));
+    world.send(1, (1, 1), false);
+    world.send(1, (2, 1), false);
+    world.gate.begin_step();
+    world.send(1, (3, 2), false);
+    let [first, second] = world.asked().try_into().unwrap();
+    world.answer(first, Code::Success);
+    assert_eq!(world.answered(), [(1, Some(Code::Success)), (2, Some(Code::Success))]);
+    world.answer(second, Code::InBlacklist);
+    assert_eq!(world.answered(), [(3, Some(Code::InBlacklist))]);
+    world.send(1, (4, 3), false);
+    assert_eq!(world.asked().len(), 1, "nobody waits for what is answered");
 }
 
 #[test]

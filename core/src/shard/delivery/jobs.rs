@@ -3,10 +3,10 @@
 //! channel never overtake each other (G6), and those that wait for the same users go together, so that a
 //! connection gets them with one write.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, ops::Deref, sync::Arc};
 
 use crate::{
-    envelope::{Except, Part},
+    envelope::{Except, Part, Parts, Plan},
     id::{ChannelId, SlotId},
     map::Map,
     message::SharedMessage,
@@ -26,11 +26,30 @@ const WRITE_COST: usize = 4;
 pub(super) const CONNECTION_COST_MAX: usize = WRITE_COST + JOINT_MAX;
 pub(super) const ABSENT_PER_COST: usize = 16;
 
+/// Whom a message is for.
+#[derive(Debug)]
+pub(super) enum Recipients {
+    All(Plan),
+    /// Others have other homes.
+    Some(Parts),
+}
+
+impl Deref for Recipients {
+    type Target = [Part];
+
+    fn deref(&self) -> &[Part] {
+        match self {
+            Self::All(plan) => plan,
+            Self::Some(parts) => parts,
+        }
+    }
+}
+
 /// A message on its way to users that this shard leads.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) message: SharedMessage,
-    pub(super) parts: Arc<[Part]>,
+    pub(super) parts: Recipients,
     /// The part that is worked on, and the place in it.
     pub(super) part: usize,
     pub(super) next: usize,
@@ -69,7 +88,11 @@ impl Job {
     /// Whether the same users wait for both.
     fn goes_with(&self, other: &Self) -> bool {
         let is_there = (self.part, self.next) == (other.part, other.next);
-        is_there && (Arc::ptr_eq(&self.parts, &other.parts) || self.parts == other.parts)
+        let is_same =
+            |(own, other): (&Part, &Part)| Arc::ptr_eq(&own.uids, &other.uids) || own == other;
+        is_there
+            && self.parts.len() == other.parts.len()
+            && self.parts.iter().zip(&*other.parts).all(is_same)
     }
 }
 
@@ -187,7 +210,7 @@ mod tests {
         let channel = ChannelId::new(channel, kind::GROUP);
         Job {
             message: Message { seq, channel, ..Message::example() }.into(),
-            parts: Part::plan(uids, 4),
+            parts: Recipients::All(Part::plan(uids, 4)),
             part: 0,
             next: 0,
             except: Except::None,

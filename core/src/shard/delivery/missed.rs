@@ -27,7 +27,7 @@ impl Delivery {
     /// Something for sessions of a shard that is away.
     pub(crate) fn miss_content(&mut self, ctx: &mut Context, at: ShardAddr, content: Content) {
         match content {
-            Content::Push { conns, .. } => self.miss(ctx, at, conns, Vec::new()),
+            Content::Push { conns, .. } => self.miss(ctx, at, conns.into_vec(), Vec::new()),
             Content::Kick { conn, .. } | Content::SendBan { conn, .. } => {
                 self.miss(ctx, at, vec![conn], Vec::new());
             }

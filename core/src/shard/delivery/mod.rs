@@ -21,11 +21,11 @@ mod slices;
 mod unrouted;
 mod went_by;
 
-use std::{collections::VecDeque, sync::Arc};
+use std::collections::VecDeque;
 
 pub(crate) use self::completion::Completions;
 use self::{
-    jobs::{Job, Jobs},
+    jobs::{Job, Jobs, Recipients},
     missed::{Missed, Source},
     parcels::{Outgoing, again},
     unrouted::{Line, To},
@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{
     channel_info::kind::{self, is_pair},
-    envelope::{Content, Epoch, Except, Part, Plan, Receipt},
+    envelope::{Conns, Content, Epoch, Except, Part, Parts, Plan, Receipt},
     id::{ConnId, SessionAddr, ShardAddr, SlotId, pair_of},
     map::Map,
     message::SharedMessage,
@@ -55,9 +55,12 @@ pub(crate) struct Delivery {
     recipients_left: usize,
     /// Of slots whose users' sessions are not all known yet.
     held: Map<SlotId, VecDeque<Job>>,
-    /// Kept to be used again: sessions with the time when they began, and connections.
+    /// Kept to be used again: sessions with the time when they began, connections of this shard and of others, and
+    /// recipients by their homes.
     found: Vec<(SessionAddr, i64)>,
     targets: Vec<ConnId>,
+    targets_away: Map<ShardAddr, Conns>,
+    parts_away: Vec<(ShardAddr, Parts)>,
     pub(crate) completions: Completions,
     /// When the receipts that this shard owes go at the latest.
     receipts_due_ms: Option<u64>,
@@ -174,7 +177,11 @@ impl Delivery {
     ) {
         let is_here = |part: &Part| ctx.is_home(part.slot) && !self.has_unrouted(part.slot);
         if plan.iter().all(is_here) {
-            self.add_job(ctx, (message.clone(), plan.clone()), (except, completion));
+            self.add_job(
+                ctx,
+                (message.clone(), Recipients::All(plan.clone())),
+                (except, completion),
+            );
         } else {
             self.deliver_parts(ctx, message, plan, except, completion);
         }
@@ -184,7 +191,7 @@ impl Delivery {
     fn add_job(
         &mut self,
         ctx: &Context,
-        (message, parts): (SharedMessage, Arc<[Part]>),
+        (message, parts): (SharedMessage, Recipients),
         (except, completion): (Except, Completion),
     ) {
         self.completions.hold(completion);
@@ -231,9 +238,8 @@ impl Delivery {
         if left.clone().next().is_some_and(|part| part.slot == slot) {
             job.next = 0;
         }
-        let (away, rest): (Vec<Part>, Vec<Part>) =
-            left.cloned().partition(|part| part.slot == slot);
-        (job.parts, job.part) = (rest.into(), 0);
+        let (away, rest): (Parts, Parts) = left.cloned().partition(|part| part.slot == slot);
+        (job.parts, job.part) = (Recipients::Some(rest), 0);
         for part in away {
             let (message, to) = (job.message.clone(), To::Uids(part.uids));
             self.not_here(ctx, part.slot, message, to, job.except, job.completion);
@@ -265,7 +271,7 @@ impl Delivery {
     pub(crate) fn on_deliver(
         &mut self,
         ctx: &mut Context,
-        (message, mut parts): (SharedMessage, Vec<Part>),
+        (message, mut parts): (SharedMessage, Parts),
         (except, completion): (Except, Completion),
     ) {
         if let Completion::Parcel(receipt) = completion {
@@ -278,7 +284,7 @@ impl Delivery {
             }
         }
         if !parts.is_empty() {
-            self.add_job(ctx, (message, parts.into()), (except, completion));
+            self.add_job(ctx, (message, Recipients::Some(parts)), (except, completion));
         }
     }
 

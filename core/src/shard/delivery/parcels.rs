@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
-use super::{Delivery, unrouted::To};
+use super::{Delivery, jobs::Recipients, unrouted::To};
 use crate::{
-    envelope::{Content, Envelope, Epoch, Except, Part, Receipt},
-    id::{ChannelId, ConnId, NodeId, ShardAddr, SlotId},
+    envelope::{Conns, Content, Envelope, Epoch, Except, Part, Parts, Receipt},
+    id::{ChannelId, NodeId, ShardAddr, SlotId},
     message::SharedMessage,
     shard::{
         context::Context,
@@ -64,15 +64,14 @@ impl Delivery {
         except: Except,
         completion: Completion,
     ) {
-        let mut here = Vec::new();
-        let mut away: Vec<(ShardAddr, Vec<Part>)> = Vec::new();
+        let (mut here, mut away) = (Parts::new(), std::mem::take(&mut self.parts_away));
         for part in parts {
             let waits = self.has_unrouted(part.slot);
             match ctx.routing.living_shard_of(part.slot).filter(|_| !waits) {
                 Some(home) if home == ctx.me() => here.push(part.clone()),
                 Some(home) => match away.iter_mut().find(|(to, _)| *to == home) {
                     Some((_, parts)) => parts.push(part.clone()),
-                    None => away.push((home, vec![part.clone()])),
+                    None => away.push((home, [part.clone()].into())),
                 },
                 None => {
                     let to = To::Uids(part.uids.clone());
@@ -81,12 +80,13 @@ impl Delivery {
             }
         }
         if !here.is_empty() {
-            self.add_job(ctx, (message.clone(), here.into()), (except, completion));
+            self.add_job(ctx, (message.clone(), Recipients::Some(here)), (except, completion));
         }
-        for (home, parts) in away {
+        for (home, parts) in away.drain(..) {
             let message = message.clone();
             self.send_parcel(ctx, home, Content::Deliver { message, parts, except }, completion);
         }
+        self.parts_away = away;
     }
 
     /// Has a command message delivered to the recipients of its base channel.
@@ -129,7 +129,7 @@ impl Delivery {
         &mut self,
         ctx: &mut Context,
         to: ShardAddr,
-        (message, conns): (SharedMessage, Vec<ConnId>),
+        (message, conns): (SharedMessage, Conns),
         (part, except): (&Part, Except),
         completion: Completion,
     ) {

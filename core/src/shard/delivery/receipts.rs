@@ -94,7 +94,10 @@ mod tests {
     }
 
     fn push() -> Content {
-        Content::Push { message: Arc::new(Message::example()), conns: Vec::new() }
+        Content::Push {
+            message: Arc::new(Message::example()),
+            conns: [ConnId(1)].into_iter().collect(),
+        }
     }
 
     /// Ends a step. Whether the receipt went.

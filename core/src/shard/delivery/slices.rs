@@ -2,14 +2,13 @@
 
 use super::{
     Delivery,
-    jobs::{ABSENT_PER_COST, CONNECTION_COST_MAX, Job, SLICES_COST},
+    jobs::{ABSENT_PER_COST, CONNECTION_COST_MAX, Job, Recipients, SLICES_COST},
     parcels::again,
     unrouted::To,
 };
 use crate::{
     envelope::Part,
-    id::{ConnId, SessionAddr, ShardAddr},
-    map::Map,
+    id::SessionAddr,
     shard::{context::Context, presence::Presence, session::Sessions},
 };
 
@@ -95,7 +94,7 @@ impl Delivery {
                 self.completions.hold(*completion);
                 self.held.entry(part.slot).or_default().push_back(Job {
                     message: message.clone(),
-                    parts: [part.clone()].into(),
+                    parts: Recipients::Some([part.clone()].into()),
                     part: 0,
                     next,
                     except: again(*except, ctx.now.clock_ms()),
@@ -136,7 +135,7 @@ impl Delivery {
     ) {
         let Job { message, except, completion, .. } = job;
         let mut targets = std::mem::take(&mut self.targets);
-        let mut away: Map<ShardAddr, Vec<ConnId>> = Map::default();
+        let mut away = std::mem::take(&mut self.targets_away);
         for (session, earliest_ms) in found {
             let shard = session.shard();
             if except.leaves_out(*session, *earliest_ms) {
@@ -151,9 +150,10 @@ impl Delivery {
         sessions.push(ctx, message, &targets);
         targets.clear();
         self.targets = targets;
-        for (shard, conns) in away {
+        for (shard, conns) in away.drain(..) {
             let push = (message.clone(), conns);
             self.send_push(ctx, shard, push, (part, *except), *completion);
         }
+        self.targets_away = away;
     }
 }

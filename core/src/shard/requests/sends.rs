@@ -59,8 +59,8 @@ pub(super) fn send_for(ctx: &mut Context, token: RequestToken, send: ApiSend) {
         setting: send.setting,
         expire: send.expire,
         timestamp: 0,
-        topic: ctx.short_name(""),
-        stream_no: ctx.short_name(""),
+        topic: "".into(),
+        stream_no: "".into(),
         shown: send.shown,
         payload: send.payload,
     };
@@ -69,19 +69,18 @@ pub(super) fn send_for(ctx: &mut Context, token: RequestToken, send: ApiSend) {
 
 /// Has the rules judge a message that is not stored, for no recipients.
 pub(super) fn try_send(ctx: &mut Context, token: RequestToken, channel: ChannelId, from: Name) {
-    let nothing = ctx.short_name("");
     let message = Message {
         id: ctx.ids.next(ctx.now.unix_ms),
         seq: 0,
         channel,
         from,
-        client_msg_no: nothing.clone(),
+        client_msg_no: ctx.empty_name(),
         flags: flag::NO_PERSIST,
         setting: 0,
         expire: 0,
         timestamp: 0,
-        topic: nothing.clone(),
-        stream_no: nothing,
+        topic: "".into(),
+        stream_no: "".into(),
         shown: None,
         payload: Bytes::new(),
     };

@@ -389,7 +389,7 @@ impl Link {
         let unix_ms =
             |mono_ms| ctx.now.unix_ms - i64::try_from(ctx.now.mono_ms - mono_ms).unwrap_or(0);
         let live = self.session.live();
-        let empty = || ctx.short_name("");
+        let empty = || ctx.empty_name();
         ConnectionInfo {
             conn: self.conn,
             uid: live.map_or_else(empty, |live| live.uid.clone()),

@@ -121,8 +121,8 @@ pub(super) fn submit(
         setting: send.setting,
         expire: send.expire,
         timestamp: 0,
-        topic: ctx.short_name(send.topic),
-        stream_no: ctx.short_name(send.stream_no.unwrap_or_default()),
+        topic: send.topic.into(),
+        stream_no: send.stream_no.unwrap_or_default().into(),
         shown: None,
         payload: payload.into(),
     };
@@ -166,8 +166,8 @@ pub(super) fn submit_rpc(
         setting: send.setting,
         expire: send.expire,
         timestamp: 0,
-        topic: ctx.short_name(&send.topic),
-        stream_no: ctx.short_name(""),
+        topic: (*send.topic).into(),
+        stream_no: "".into(),
         shown: None,
         payload: send.payload.into(),
     };

@@ -101,6 +101,13 @@ impl Channel {
         self.gate.len()
     }
 
+    /// Whether the last send at the gate has no answer to this question yet.
+    pub(crate) fn last_waits_for(&self, question: u64) -> bool {
+        self.gate
+            .back()
+            .is_some_and(|last| last.question == Some(question) && last.verdict.is_none())
+    }
+
     /// A send that must wait, or stands behind one that does.
     pub(crate) fn push_gated(&mut self, gated: Gated) {
         self.gate.push_back(gated);
@@ -119,7 +126,8 @@ impl Channel {
         opens_sender: bool,
     ) -> Vec<Gated> {
         let mut decided = Vec::new();
-        if let Some(gated) = self.gate.iter_mut().find(|g| g.question == Some(question)) {
+        let waits = |gated: &&mut Gated| gated.question == Some(question);
+        for gated in self.gate.iter_mut().skip_while(|gated| !waits(gated)).take_while(waits) {
             gated.verdict = Some(code);
             gated.opens_sender = opens_sender;
         }

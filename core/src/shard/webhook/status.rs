@@ -80,7 +80,7 @@ impl Webhook {
                 let change = (session.device_flag, session.session.conn.0, true);
                 let StatusChange { uid, device_flag, item, conn, .. } =
                     users.status(slot, uid, change);
-                let item = if is_told { ctx.short_name("") } else { item };
+                let item = if is_told { ctx.empty_name() } else { item };
                 (Command::TellPresence { item, uid, device_flag, conn }, Waiter::Nobody)
             })
             .collect();

@@ -73,7 +73,7 @@ fn import_messages(
             setting: new.setting,
             expire: new.expire,
             timestamp: new.timestamp,
-            topic: new.topic,
+            topic: new.topic.into(),
             stream_no: "".into(),
             shown: None,
             payload: new.payload,

@@ -136,8 +136,8 @@ fn event_message(ctx: &mut Context, event: &StreamEvent, applied: &Applied) -> S
         setting: 0,
         expire: 0,
         timestamp: event.occurred_ms,
-        topic: event.kind.clone(),
-        stream_no: event.event_id.clone(),
+        topic: event.kind.clone().into(),
+        stream_no: event.event_id.clone().into(),
         shown: None,
         payload: data.into(),
     })
