@@ -17,7 +17,6 @@ pub type Name = Arc<str>;
 pub struct OptionalName(Option<Name>);
 
 impl From<&str> for OptionalName {
-    #[inline]
     fn from(text: &str) -> Self {
         Self((!text.is_empty()).then(|| text.into()))
     }
