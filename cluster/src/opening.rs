@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{LocalBoxFuture, TryFutureExt as _, try_join_all};
 use jindou_core::{
     effect::Event,
     id::{NodeId, SlotId},
@@ -161,14 +161,14 @@ impl Groups {
         Ok(())
     }
 
-    /// Starts openraft on a group's log and state.
-    pub(crate) async fn start_raft(
+    /// Starts openraft on a group's log and state. Boxed: each crate that polls an `async fn` compiles all that it calls.
+    pub(crate) fn start_raft(
         &self,
         store: LogStore,
         ballot: Rc<Ballot>,
         acks: Rc<Acks>,
         state_machine: StateMachine,
-    ) -> Result<Raft, GroupsError> {
+    ) -> LocalBoxFuture<'static, Result<Raft, GroupsError>> {
         let (inner, group) = (&self.0, store.group());
         let node = inner.setup.node.0;
         let peers = Peers {
@@ -182,8 +182,7 @@ impl Groups {
             acks,
         };
         let start = Raft::new(node, inner.config.clone(), peers, store, state_machine);
-        let started = Box::pin(start).await;
-        started.map_err(|error| GroupsError::Raft { group, reason: error.to_string() })
+        Box::pin(start.map_err(move |error| GroupsError::Raft { group, reason: error.to_string() }))
     }
 
     /// Reads both lanes and opens the slot in the shard.
