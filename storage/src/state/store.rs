@@ -79,8 +79,9 @@ pub(super) struct StateStore {
     tables: Tables,
     lookups: Lookups,
     commits: Commits,
-    /// Bytes that were committed since the last fsync.
+    /// Bytes that were committed since the last [`Self::sync`], and since the last fsync.
     unsynced_size: u64,
+    dirty_size: u64,
     database: Database,
 }
 
@@ -138,7 +139,8 @@ impl StateStore {
         let view = database.snapshot();
         let lookups =
             Lookups::open(tables.lookups.clone(), &view, options.new_hints_max).map_err(found)?;
-        let mut store = Self { janitor, tables, lookups, commits, unsynced_size: 0, database };
+        let mut store =
+            Self { janitor, tables, lookups, commits, unsynced_size: 0, dirty_size: 0, database };
         store.complete_lookups().map_err(found)?;
         store.complete_owners().map_err(found)?;
         Ok(store)
@@ -225,6 +227,7 @@ impl StateStore {
         self.commits.committed();
         self.janitor.wrote(size);
         self.unsynced_size += size;
+        self.dirty_size += size;
         Ok(())
     }
 
@@ -238,15 +241,27 @@ impl StateStore {
     }
 
     /// About how much a power cut would lose now.
+    pub(super) fn dirty_size(&self) -> u64 {
+        self.dirty_size
+    }
+
+    /// About how much the next [`Self::sync`] lets the log forget.
     pub(super) fn unsynced_size(&self) -> u64 {
         self.unsynced_size
     }
 
     /// Everything committed so far survives a power cut from now on. An error is final.
     pub(super) fn sync(&mut self) -> fjall::Result<()> {
-        self.database.persist(PersistMode::SyncData)?;
+        self.write_back()?;
         self.commits.synced();
         self.unsynced_size = 0;
+        Ok(())
+    }
+
+    /// The fsync alone: nothing counts on it yet. An error is final.
+    pub(super) fn write_back(&mut self) -> fjall::Result<()> {
+        self.database.persist(PersistMode::SyncData)?;
+        self.dirty_size = 0;
         Ok(())
     }
 }

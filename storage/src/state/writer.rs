@@ -41,6 +41,9 @@ use crate::{
 
 /// How many bytes of rows go into one commit.
 const BATCH_SIZE_MAX: u64 = 4 << 20;
+/// So many committed bytes go to the disk ahead of their sync. Writes of the log wait while the disk takes them, so several
+/// megabytes at once would hold all senders up.
+const DIRTY_SIZE_MAX: u64 = 768 << 10;
 /// How long rows may gather before they are committed, unless somebody asks for them. At 1,000 messages a second each wake-up and
 /// commit is shared by 100 of them.
 const GATHER_TIME: Duration = Duration::from_millis(100);
@@ -172,6 +175,7 @@ impl Writer {
         self.view = None;
         self.sync_if_due();
         self.responses.publish();
+        self.write_back_if_due();
         if !self.held.is_empty() {
             self.replace_more();
             self.responses.publish();
@@ -389,6 +393,18 @@ impl Writer {
         if self.failure.is_none() && (due || self.store.unsynced_size() >= self.sync_size_max) {
             // An error is told to everyone who asks from now on.
             let _ = self.sync();
+        }
+    }
+
+    /// A lane that is behind has no time for it.
+    fn write_back_if_due(&mut self) {
+        let is_behind = self.inbox.size.load(Ordering::Relaxed) >= GATHER_SIZE_MAX;
+        let is_due = self.store.dirty_size() >= DIRTY_SIZE_MAX && !is_behind;
+        if is_due
+            && self.failure.is_none()
+            && let Err(e) = self.store.write_back()
+        {
+            self.poison(&e.to_string());
         }
     }
 

@@ -124,6 +124,23 @@ fn rows_gather_on_until_a_read_asks_for_them() {
     }
 }
 
+#[test]
+fn rows_go_to_the_disk_ahead_of_their_sync_unless_the_lane_is_behind() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut desk = Desk::open(dir.path());
+    // However slow the machine is.
+    desk.writer.sync_interval = Duration::from_hours(1);
+    for (waiting, stays_dirty) in [(GATHER_SIZE_MAX, true), (0, false)] {
+        desk.writer.inbox.size.store(waiting, Ordering::Relaxed);
+        let value = vec![7; 1 << 20].into();
+        desk.persist(OTHER, vec![Row::ClusterKey { key: "key".into(), value }]);
+        desk.writer.commit_at = Some(Instant::now());
+        assert!(desk.writer.turn());
+        assert_eq!(desk.writer.store.dirty_size() >= 1 << 20, stays_dirty);
+        assert!(!desk.writer.unsynced.is_empty(), "the log keeps them");
+    }
+}
+
 /// The names of this process's threads, and how nice they are.
 fn threads() -> Vec<(String, i32)> {
     let tasks = fs::read_dir("/proc/self/task").unwrap();
