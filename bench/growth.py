@@ -5,7 +5,7 @@
 
 channels: first messages until there are a million channels.
 messages: person sends until 50 million are stored, which takes ten minutes and gigabytes of the disk.
-shards: two shards beside one; the second shares its CPU with the generator.
+shards: two shards beside one, both new in each round; the second shares its CPU with the generator.
 """
 import argparse
 import pathlib
@@ -31,13 +31,11 @@ class Growth(NamedTuple):
     fill: str
     operation_count: int
     loads: tuple[str, ...]
-    shard_count: int = 1
 
 
 GROWTHS = {
     "channels": Growth(FIRST, 1_000_000, (FIRST, SEND)),
     "messages": Growth(SEND, 50_000_000, (SEND,)),
-    "shards": Growth(SEND, 0, (SEND,), shard_count=2),
 }
 
 
@@ -53,10 +51,22 @@ def resident_mb(pid: int) -> int:
     return int(found[1]) * 1024 // 10**6 if found else 0
 
 
-def measure(program: str, name: str, round_count: int) -> None:
-    growth, server = GROWTHS[name], turns.Server([program], "im")
-    cpus = ",".join(map(str, range(growth.shard_count)))
-    grown = turns.prepare(turns.Server(["taskset", "-c", cpus, program], "im"), PLAIN)
+def run_new(program: str, words: str, cpus: str = "0") -> float:
+    """What an operation costs on a new node, which has a shard for each CPU."""
+    new = turns.prepare(turns.Server(["taskset", "-c", cpus, program], "im"), PLAIN)
+    with turns.serving(new) as pids:
+        return float(run(program, new, pids, words, ROUND_TIME)["server_us"])
+
+
+def tell(what: str, pairs: list[tuple[float, float]]) -> None:
+    larges, smalls = (tables.spread(list(each)) for each in zip(*pairs, strict=True))
+    ratios = tables.spread([large / small for large, small in pairs])
+    print(f"{what}: {larges} µs beside {smalls} µs, {ratios} ×", flush=True)
+
+
+def measure_grown(program: str, name: str, round_count: int) -> None:
+    growth = GROWTHS[name]
+    grown = turns.prepare(turns.Server([program], "im"), PLAIN)
     with turns.serving(grown) as pids:
         count = 0
         while count < growth.operation_count:
@@ -65,25 +75,30 @@ def measure(program: str, name: str, round_count: int) -> None:
             print(f"{name}: about {count:,}, {figures['server_us']} µs", file=sys.stderr, flush=True)
         size_mb = resident_mb(pids[0])
         for words in growth.loads:
-            pairs = []
-            for _ in range(round_count):
-                large = run(program, grown, pids, words, ROUND_TIME)["server_us"]
-                new = turns.prepare(server, PLAIN)
-                with turns.serving(new) as new_pids:
-                    pairs.append((large, run(program, new, new_pids, words, ROUND_TIME)["server_us"]))
-            larges, smalls = (tables.spread(list(each)) for each in zip(*pairs, strict=True))
-            ratios = tables.spread([large / small for large, small in pairs])
-            print(f"{name} ({size_mb} MB), {words}: {larges} µs beside {smalls} µs, {ratios} ×", flush=True)
+            pairs = [
+                (run(program, grown, pids, words, ROUND_TIME)["server_us"], run_new(program, words))
+                for _ in range(round_count)
+            ]
+            tell(f"{name} ({size_mb} MB), {words}", pairs)
+
+
+def measure_shards(program: str, round_count: int) -> None:
+    pairs = [(run_new(program, SEND, "0,1"), run_new(program, SEND)) for _ in range(round_count)]
+    tell(f"shards, {SEND}", pairs)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program")
-    parser.add_argument("growths", nargs="+", choices=GROWTHS)
+    parser.add_argument("growths", nargs="+", choices=[*GROWTHS, "shards"])
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
+    program = turns.found(options.program)
     for name in options.growths:
-        measure(turns.found(options.program), name, options.rounds)
+        if name == "shards":
+            measure_shards(program, options.rounds)
+        else:
+            measure_grown(program, name, options.rounds)
 
 
 if __name__ == "__main__":
