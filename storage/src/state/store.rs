@@ -253,14 +253,14 @@ impl StateStore {
     /// Everything committed so far survives a power cut from now on. An error is final.
     pub(super) fn sync(&mut self) -> fjall::Result<()> {
         self.write_back()?;
-        self.commits.synced();
         self.unsynced_size = 0;
         Ok(())
     }
 
-    /// The fsync alone: nothing counts on it yet. An error is final.
+    /// The same, ahead of time: the log forgets nothing for it.
     pub(super) fn write_back(&mut self) -> fjall::Result<()> {
         self.database.persist(PersistMode::SyncData)?;
+        self.commits.synced();
         self.dirty_size = 0;
         Ok(())
     }
