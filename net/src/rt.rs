@@ -59,6 +59,7 @@ pub(crate) fn spawn(future: impl Future<Output = ()> + 'static) {
 }
 
 /// Runs a future as far as it gets at once, and what is left of it beside the caller. Returns whether something is.
+/// It must not begin with a timer: that of monoio keeps the first waker that it sees, which wakes nobody here.
 pub(crate) fn begin(future: impl Future<Output = ()> + 'static) -> bool {
     let mut future = Box::pin(future);
     let is_left = future.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending();

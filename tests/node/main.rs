@@ -12,6 +12,7 @@
 )]
 
 mod browser;
+mod burst;
 mod closed;
 mod command_line;
 mod commands;

@@ -138,4 +138,16 @@ mod tests {
     fn it_is_a_runtime_for_openraft() {
         openraft_rt::testing::Suite::<Runtime>::test_all();
     }
+
+    #[test]
+    fn a_future_that_sleeps_before_it_has_a_task_is_woken() {
+        Runtime::new(1).block_on(async {
+            let (woken, has_woken) = futures::channel::oneshot::channel();
+            crate::group::run_now(async move {
+                Runtime::sleep(Duration::from_millis(20)).await;
+                let _ = woken.send(());
+            });
+            assert_eq!(Runtime::timeout(Duration::from_secs(30), has_woken).await, Ok(Ok(())));
+        });
+    }
 }

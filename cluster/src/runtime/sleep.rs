@@ -11,16 +11,23 @@ use pin_project_lite::pin_project;
 
 use super::{Instant, SIMULATION};
 
-/// Ends at a moment. Boxed, since a timer of monoio takes 640 bytes: openraft copies the room for all that it may wait for
-/// with each of its commands.
-pub struct Sleep(LocalBoxFuture<'static, ()>);
+/// Ends at a moment, and wakes whoever has polled it last.
+pub struct Sleep {
+    deadline: Instant,
+    /// Boxed, since a timer of monoio takes 640 bytes: openraft copies the room for all that it may wait for with each of
+    /// its commands.
+    timer: LocalBoxFuture<'static, ()>,
+    /// Names the task that the timer will wake.
+    task: Option<*const ()>,
+}
 
 impl Sleep {
     pub(super) fn until(deadline: Instant) -> Self {
-        Self(match SIMULATION.get() {
+        let timer = match SIMULATION.get() {
             None => Box::pin(monoio::time::sleep_until(deadline.to_real().into())),
             Some(simulation) => simulation.sleep_until(deadline.to_ns()),
-        })
+        };
+        Self { deadline, timer, task: None }
     }
 }
 
@@ -28,7 +35,13 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        self.0.as_mut().poll(context)
+        // A timer of monoio keeps the first waker that it sees. A future that was begun before it had a task would sleep for ever.
+        let task = context.waker().data();
+        if self.task.is_some_and(|known| known != task) {
+            *self = Self::until(self.deadline);
+        }
+        self.task = Some(task);
+        self.timer.as_mut().poll(context)
     }
 }
 
