@@ -59,9 +59,10 @@ def run_new(program: str, words: str, cpus: str = "0") -> float:
 
 
 def tell(what: str, pairs: list[tuple[float, float]]) -> None:
-    larges, smalls = (tables.spread(list(each)) for each in zip(*pairs, strict=True))
-    ratios = tables.spread([large / small for large, small in pairs])
-    print(f"{what}: {larges} µs beside {smalls} µs, {ratios} ×", flush=True)
+    """Each pair is a round: the µs of the node in question, and those of a new one with one shard."""
+    owns, bases = (tables.spread(list(each)) for each in zip(*pairs, strict=True))
+    ratios = tables.spread([own / base for own, base in pairs])
+    print(f"{what}: {owns} µs beside {bases} µs, {ratios} ×", flush=True)
 
 
 def measure_grown(program: str, name: str, round_count: int) -> None:

@@ -4,7 +4,7 @@
     bench/together.py --load 100x10 --load day before/jindou target/release/jindou
 
 Whatever slows the machine slows all of them alike, so a difference of two hundredths shows where turns would need an hour.
-Prints the CPU for an operation of each beside that of the first. Rates and latencies mean nothing here: see turns.py.
+Prints how many times the CPU of the first each other takes. Rates and latencies mean nothing here: see turns.py.
 """
 import argparse
 import contextlib
@@ -39,7 +39,8 @@ def main() -> None:
     for name in options.load:
         rounds = [measure(programs, turns.LOADS[name]) for _ in range(options.rounds)]
         for place, other in enumerate(options.others, 1):
-            print(f"{name}, {other}: {tables.spread([each[place] / each[0] for each in rounds])} ×", flush=True)
+            ratios = tables.spread([each[place] / each[0] for each in rounds])
+            print(f"{name}: {other} takes {ratios} × the CPU of {options.first}", flush=True)
 
 
 if __name__ == "__main__":

@@ -24,9 +24,11 @@ pub struct Part {
 /// Recipients grouped by slot.
 pub(crate) type Plan = Arc<[Part]>;
 
-/// The recipients that one shard leads, and the connections that one has. Mostly they stand in the envelope itself: memory
-/// that one core takes and another frees is dear.
+/// The recipients that one shard leads. Mostly they stand in the envelope itself: memory that one core takes and another
+/// frees is dear.
 pub type Parts = SmallVec<[Part; 1]>;
+
+/// Connections of one shard, kept like [`Parts`].
 pub type Conns = SmallVec<[ConnId; 2]>;
 
 impl Part {

@@ -49,7 +49,7 @@ pub struct StateOptions {
     pub new_hints_max: usize,
     /// How long what was persisted may wait for its fsync. Default 5 s.
     pub sync_interval: Duration,
-    /// How many bytes may wait for their fsync. Default 6 MiB: the log is purged then, before half of a write-ahead log
+    /// After how many bytes the state is synced. Default 6 MiB: the log is purged then, before half of a write-ahead log
     /// has to be written a second time.
     pub sync_size_max: u64,
     /// When nothing was written for so long, memtables of 1 MiB and more are flushed, too. Default
@@ -90,7 +90,7 @@ impl StateLane {
     /// Opens the database and starts the threads. They go on with an interrupted install, for which only
     /// those wait who ask of its slot. A node that starts does: it asks of all its slots before it serves
     /// any, so one large install keeps all of them offline. `on_fatal` is called once if a write fails,
-    /// `on_synced` after every fsync; both from the lane's thread.
+    /// `on_synced` when the log may forget entries; both from the lane's thread.
     pub fn open(
         options: &StateOptions,
         on_fatal: OnFatal,

@@ -79,8 +79,9 @@ pub(super) struct StateStore {
     tables: Tables,
     lookups: Lookups,
     commits: Commits,
-    /// Bytes that were committed since the last [`Self::sync`], and since the last fsync.
+    /// Bytes that were committed since the last [`Self::sync`]: the log keeps them.
     unsynced_size: u64,
+    /// Those of them that no fsync has taken yet.
     dirty_size: u64,
     database: Database,
 }

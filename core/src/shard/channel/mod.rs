@@ -153,7 +153,7 @@ impl SendGate {
         }
     }
 
-    /// Asks another slot, and gives the question's number. Sends in a row share one: they have all come before it leaves.
+    /// Asks another slot, and gives the question's number. Sends in a row of one step share it: all have come before it is answered.
     fn ask(&mut self, ctx: &mut Context, channel: &Channel, question: Question) -> u64 {
         if let Some((asked, id)) = &self.asked
             && *asked == question

@@ -29,9 +29,10 @@ pub(super) const ABSENT_PER_COST: usize = 16;
 /// Whom a message is for.
 #[derive(Debug)]
 pub(super) enum Recipients {
-    All(Plan),
-    /// Others have other homes.
-    Some(Parts),
+    /// This shard leads all who get it.
+    Whole(Plan),
+    /// Those that this shard leads.
+    Here(Parts),
 }
 
 impl Deref for Recipients {
@@ -39,8 +40,8 @@ impl Deref for Recipients {
 
     fn deref(&self) -> &[Part] {
         match self {
-            Self::All(plan) => plan,
-            Self::Some(parts) => parts,
+            Self::Whole(plan) => plan,
+            Self::Here(parts) => parts,
         }
     }
 }
@@ -210,7 +211,7 @@ mod tests {
         let channel = ChannelId::new(channel, kind::GROUP);
         Job {
             message: Message { seq, channel, ..Message::example() }.into(),
-            parts: Recipients::All(Part::plan(uids, 4)),
+            parts: Recipients::Whole(Part::plan(uids, 4)),
             part: 0,
             next: 0,
             except: Except::None,

@@ -179,7 +179,7 @@ impl Delivery {
         if plan.iter().all(is_here) {
             self.add_job(
                 ctx,
-                (message.clone(), Recipients::All(plan.clone())),
+                (message.clone(), Recipients::Whole(plan.clone())),
                 (except, completion),
             );
         } else {
@@ -239,7 +239,7 @@ impl Delivery {
             job.next = 0;
         }
         let (away, rest): (Parts, Parts) = left.cloned().partition(|part| part.slot == slot);
-        (job.parts, job.part) = (Recipients::Some(rest), 0);
+        (job.parts, job.part) = (Recipients::Here(rest), 0);
         for part in away {
             let (message, to) = (job.message.clone(), To::Uids(part.uids));
             self.not_here(ctx, part.slot, message, to, job.except, job.completion);
@@ -284,7 +284,7 @@ impl Delivery {
             }
         }
         if !parts.is_empty() {
-            self.add_job(ctx, (message, Recipients::Some(parts)), (except, completion));
+            self.add_job(ctx, (message, Recipients::Here(parts)), (except, completion));
         }
     }
 

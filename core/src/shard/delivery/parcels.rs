@@ -80,7 +80,7 @@ impl Delivery {
             }
         }
         if !here.is_empty() {
-            self.add_job(ctx, (message.clone(), Recipients::Some(here)), (except, completion));
+            self.add_job(ctx, (message.clone(), Recipients::Here(here)), (except, completion));
         }
         for (home, parts) in away.drain(..) {
             let message = message.clone();

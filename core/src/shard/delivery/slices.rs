@@ -94,7 +94,7 @@ impl Delivery {
                 self.completions.hold(*completion);
                 self.held.entry(part.slot).or_default().push_back(Job {
                     message: message.clone(),
-                    parts: Recipients::Some([part.clone()].into()),
+                    parts: Recipients::Here([part.clone()].into()),
                     part: 0,
                     next,
                     except: again(*except, ctx.now.clock_ms()),
