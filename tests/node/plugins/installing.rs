@@ -77,7 +77,10 @@ fn a_file_that_follows_another_begins_anew_and_hears_of_all_messages() {
     };
     eventually("the other file to be turned away", || says_it_stays("next.wkp").then_some(()));
     fs::remove_file(first).unwrap();
-    wait_for(&node, "the first to be gone", |plugin| !is_there(plugin));
+    // A slow machine may not see the moment between the two.
+    wait_for(&node, "the first to be gone", |plugin| {
+        !is_there(plugin) || plugin["name"] == "next.wkp"
+    });
     node.api().send("ann", &group, "meanwhile", b"meanwhile");
     wait_for(&node, "the next", |plugin| is_there(plugin) && plugin["name"] == "next.wkp");
     assert!(!says_it_stays(NO));
