@@ -102,9 +102,9 @@ impl Reader {
     /// its own, and 12 % less than a `recv` for each (echo of 128 B: 6.2 and 7.1 µs).
     async fn read_pooled(&mut self, ready: Ready) -> Option<End> {
         let shared = &*self.handle.0;
-        let mut buffer = self.lend(ready == Ready::AfterSilence).await;
+        let mut buffer = self.lend().await;
         let is_calm = shared.calm.read(shared.gate.turn());
-        let (result, buffer) = if is_calm || matches!(ready, Ready::Perhaps | Ready::InPieces) {
+        let (result, buffer) = if is_calm || ready != Ready::Surely {
             (sys::receive(&self.half, &mut buffer), buffer)
         } else {
             // There are bytes, so this comes back with the next submission.
@@ -147,12 +147,12 @@ impl Reader {
     }
 
     /// A buffer to read into, once there is one and the next step has room.
-    async fn lend(&self, expects_little: bool) -> Vec<u8> {
+    async fn lend(&self) -> Vec<u8> {
         let mut has_waited = false;
         loop {
             self.wait_for_room().await;
             let pool = &self.handle.0.pool;
-            if let Some(buffer) = pool.borrow_mut().try_lend(expects_little) {
+            if let Some(buffer) = pool.borrow_mut().try_lend() {
                 return buffer;
             }
             // Nothing else wakes a task that reads: it stands in the queue once.

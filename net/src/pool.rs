@@ -4,8 +4,6 @@ use std::{collections::VecDeque, task::Waker};
 
 /// Buffers that are kept. A moment in which all clients send leaves no more memory behind.
 const KEPT_COUNT_MAX: usize = 64;
-/// The room of a buffer for a PING or a short message.
-const SMALL_SIZE: usize = 1024;
 
 /// Buffers of one size.
 pub(crate) struct BufferPool {
@@ -22,15 +20,15 @@ impl BufferPool {
         Self { size, count_max, free: Vec::new(), lent_count: 0, waiting: VecDeque::new() }
     }
 
-    /// An empty buffer with the pool's size of room, if fewer than `count_max` are lent. Whoever expects little gets a
-    /// small one when none is free.
-    pub(crate) fn try_lend(&mut self, expects_little: bool) -> Option<Vec<u8>> {
-        if self.lent_count >= self.count_max {
-            return None;
-        }
+    /// An empty buffer with the pool's size of room. There always is one.
+    fn lend(&mut self) -> Vec<u8> {
         self.lent_count += 1;
-        let size = if expects_little { SMALL_SIZE } else { self.size };
-        Some(self.free.pop().unwrap_or_else(|| Vec::with_capacity(size)))
+        self.free.pop().unwrap_or_else(|| Vec::with_capacity(self.size))
+    }
+
+    /// The same, if fewer than `count_max` are lent.
+    pub(crate) fn try_lend(&mut self) -> Option<Vec<u8>> {
+        (self.lent_count < self.count_max).then(|| self.lend())
     }
 
     /// Has a task woken when a buffer comes back: one that has waited before, and was too late, before all others.
@@ -42,14 +40,14 @@ impl BufferPool {
         }
     }
 
-    /// Takes a buffer back. One that is small or has grown is not kept.
+    /// Takes a buffer back. One that has grown is not kept.
     pub(crate) fn give_back(&mut self, mut buffer: Vec<u8>) {
         self.lent_count -= 1;
         if let Some(waiting) = self.waiting.pop_front() {
             waiting.wake();
         }
         if self.free.len() < KEPT_COUNT_MAX.min(self.count_max)
-            && (self.size..=self.size * 2).contains(&buffer.capacity())
+            && buffer.capacity() <= self.size * 2
         {
             buffer.clear();
             self.free.push(buffer);
@@ -74,10 +72,10 @@ mod tests {
     #[test]
     fn a_buffer_comes_back_empty() {
         let mut pool = BufferPool::new(16, 1);
-        let mut buffer = pool.try_lend(false).unwrap();
+        let mut buffer = pool.lend();
         buffer.extend_from_slice(b"bytes");
         pool.give_back(buffer);
-        let buffer = pool.try_lend(false).unwrap();
+        let buffer = pool.lend();
         assert!(buffer.is_empty() && buffer.capacity() >= 16);
         assert!(pool.free.is_empty());
     }
@@ -86,18 +84,18 @@ mod tests {
     fn who_was_too_late_comes_first() {
         let mut pool = BufferPool::new(16, 1);
         let (first, second) = (Arc::new(Woken::default()), Arc::new(Woken::default()));
-        let buffer = pool.try_lend(false).unwrap();
-        assert!(pool.try_lend(false).is_none());
+        let buffer = pool.lend();
+        assert!(pool.try_lend().is_none());
         pool.wait(first.clone().into(), false);
         pool.wait(second.clone().into(), false);
         pool.give_back(buffer);
         assert_eq!((first.count(), second.count()), (1, 0));
         // Somebody else was faster.
-        let buffer = pool.try_lend(false).unwrap();
+        let buffer = pool.try_lend().unwrap();
         pool.wait(first.clone().into(), true);
         pool.give_back(buffer);
         assert_eq!((first.count(), second.count()), (2, 0));
-        let buffer = pool.try_lend(false).unwrap();
+        let buffer = pool.try_lend().unwrap();
         pool.give_back(buffer);
         assert_eq!((first.count(), second.count()), (2, 1));
     }
@@ -105,20 +103,9 @@ mod tests {
     #[test]
     fn a_crowd_leaves_few_buffers_behind() {
         let mut pool = BufferPool::new(16, 1000);
-        let lent: Vec<_> = (0..1000).map(|_| pool.try_lend(false).unwrap()).collect();
+        let lent: Vec<_> = (0..1000).map(|_| pool.try_lend().unwrap()).collect();
         lent.into_iter().for_each(|buffer| pool.give_back(buffer));
         assert_eq!((pool.lent_count, pool.free.len()), (0, KEPT_COUNT_MAX));
-    }
-
-    #[test]
-    fn small_buffers_are_for_a_crowd_and_are_not_kept() {
-        let mut pool = BufferPool::new(16 << 10, 10);
-        let large = pool.try_lend(false).unwrap();
-        pool.give_back(large);
-        let lent = [true, true, false].map(|expects_little| pool.try_lend(expects_little).unwrap());
-        assert_eq!(lent.each_ref().map(Vec::capacity), [16 << 10, SMALL_SIZE, 16 << 10]);
-        lent.into_iter().for_each(|buffer| pool.give_back(buffer));
-        assert_eq!((pool.lent_count, pool.free.len()), (0, 2));
     }
 
     #[derive(Default)]
@@ -139,7 +126,7 @@ mod tests {
     #[test]
     fn a_buffer_that_has_grown_is_not_kept() {
         let mut pool = BufferPool::new(16, 1);
-        let mut buffer = pool.try_lend(false).unwrap();
+        let mut buffer = pool.lend();
         buffer.reserve(1000);
         pool.give_back(buffer);
         assert!(pool.free.is_empty());

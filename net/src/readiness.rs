@@ -34,8 +34,6 @@ const PAUSE: Duration = Duration::from_millis(1);
 pub(crate) enum Ready {
     /// Bytes or the end: it does not wait.
     Surely,
-    /// The same, of a connection that has been silent: most likely a PING.
-    AfterSilence,
     /// Perhaps nothing: an earlier read may have taken what was announced.
     Perhaps,
     /// The same, and a short read may leave bytes: this peer sends urgent ones, at which a read ends.
@@ -142,14 +140,12 @@ impl Readiness {
         for event in &*events {
             // A socket may outlive its place for a moment.
             let Some(place) = find(&mut places, ConnId(event.token().0 as u64)) else { continue };
-            let ready =
-                if place.beat.was_silent(now_ms) { Ready::AfterSilence } else { Ready::Surely };
             pace.came(&mut place.beat, now_ms);
             place.has_ended |= event.is_read_closed();
             place.has_urgent |= event.is_priority();
             match place.half.take() {
                 // No read is under way, so what was announced is still there.
-                Some(half) => start(handle.clone(), place.conn, half, place.ready(ready)),
+                Some(half) => start(handle.clone(), place.conn, half, place.ready(Ready::Surely)),
                 None => place.is_ready = true,
             }
         }

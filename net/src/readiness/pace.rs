@@ -13,8 +13,6 @@ const HURRY_MS: u16 = 10;
 const COUNT_PER_HURRIED: u64 = 8;
 /// After so many short gaps in a row one connection ends the pauses by itself: they would keep its share small.
 const STREAK_MAX: u8 = 16;
-/// A connection on which nothing has come for so long is silent.
-const SILENCE_MS: u16 = 1_000;
 
 /// What is remembered of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -31,11 +29,6 @@ impl Beat {
         Self { came_ms: wrapped(now_ms), streak: 1 }
     }
 
-    /// Mostly right: a gap of more than a minute may be taken for a short one.
-    pub(super) fn was_silent(self, now_ms: u64) -> bool {
-        wrapped(now_ms).wrapping_sub(self.came_ms) >= SILENCE_MS
-    }
-
     fn came(&mut self, now_ms: u64) {
         let is_soon = wrapped(now_ms).wrapping_sub(self.came_ms) < HURRY_MS;
         let streak = if is_soon { self.streak.saturating_add(1) } else { 0 };
@@ -47,7 +40,7 @@ impl Beat {
     }
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "long gaps matter little")]
+#[expect(clippy::cast_possible_truncation, reason = "only short gaps matter")]
 fn wrapped(ms: u64) -> u16 {
     ms as u16
 }
