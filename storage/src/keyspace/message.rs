@@ -37,16 +37,11 @@ pub(crate) fn prefix(slot: SlotId, channel: &ChannelId) -> Result<Vec<u8>, Stora
 }
 
 pub(crate) fn key(slot: SlotId, channel: &ChannelId, seq: u64) -> Result<Vec<u8>, StorageError> {
-    Ok(write_key(Writer::with_capacity(channel.id.len() + 13), slot, channel, seq)?.done())
+    Ok(channel_prefix(NAME, slot, channel)?.u64(seq).done())
 }
 
-pub(crate) fn write_key(
-    out: Writer,
-    slot: SlotId,
-    channel: &ChannelId,
-    seq: u64,
-) -> Result<Writer, StorageError> {
-    Ok(out.slot(slot).channel(NAME, channel)?.u64(seq))
+pub(crate) fn key_size(channel: &ChannelId) -> usize {
+    channel.id.len() + 13
 }
 
 pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, ChannelId, u64), StorageError> {
@@ -67,15 +62,15 @@ pub(crate) fn seq_of(key: &[u8]) -> Result<u64, StorageError> {
     split_key(key).map(|(_, seq)| seq).ok_or_else(|| StorageError::corrupt(NAME, "key"))
 }
 
-/// Room for the key and the value of a message.
-pub(crate) fn row_size(message: &Message) -> usize {
-    let Message { channel, from, client_msg_no, topic, stream_no, payload, .. } = message;
-    let texts: [&str; _] = [&channel.id, from, client_msg_no, topic, stream_no];
-    56 + texts.iter().map(|text| text.len()).sum::<usize>() + payload.len()
+/// Room for the value of a message.
+pub(crate) fn size_max(message: &Message) -> usize {
+    let Message { from, client_msg_no, topic, stream_no, payload, .. } = message;
+    let texts: [&str; _] = [from, client_msg_no, topic, stream_no];
+    43 + texts.iter().map(|text| text.len()).sum::<usize>() + payload.len()
 }
 
 pub(crate) fn encode(message: &Message) -> Vec<u8> {
-    write(Writer::with_capacity(row_size(message)), message).done()
+    write(Writer::with_capacity(size_max(message)), message).done()
 }
 
 pub(crate) fn write(out: Writer, message: &Message) -> Writer {

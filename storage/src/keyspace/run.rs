@@ -20,14 +20,14 @@ const COUNT_MIN: usize = 3;
 /// Bytes of the values in a run. Whoever wants one of them reads all, as of a block of the tree.
 const SIZE_MAX: usize = 8 << 10;
 
-/// The first of these rows as the value of a run, and how many they are; `None`: they make no run.
+/// The first of these seqs and values of a channel as the value of a run, and how many they are; `None`: they make no run.
 pub(crate) fn encode<'a>(
-    rows: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
+    rows: impl Iterator<Item = (u64, &'a [u8])> + Clone,
 ) -> Option<(Vec<u8>, usize)> {
-    let (channel, first) = split_key(rows.clone().next()?.0)?;
+    let (first, _) = rows.clone().next()?;
     let (mut size, mut count) = (0, 0);
-    for ((key, value), seq) in rows.clone().zip(first..=u64::MAX) {
-        if split_key(key) != Some((channel, seq)) || size + value.len() > SIZE_MAX {
+    for ((seq, value), next) in rows.clone().zip(first..=u64::MAX) {
+        if seq != next || size + value.len() > SIZE_MAX {
             break;
         }
         (size, count) = (size + value.len(), count + 1);
@@ -83,34 +83,32 @@ mod tests {
         message::key(SlotId(1), &ChannelId::new(id, 2), seq).unwrap()
     }
 
-    /// The run that begins with these: channel, seq, size of the value.
-    fn run_of(rows: &[(&str, u64, usize)]) -> Option<(Vec<u8>, usize)> {
-        let row = |(id, seq, size): &(&str, u64, usize)| (key(id, *seq), vec![1; *size]);
-        let rows: Vec<_> = rows.iter().map(row).collect();
-        encode(rows.iter().map(|(key, value)| (key.as_slice(), value.as_slice())))
+    /// The run that begins with these: seq, size of the value.
+    fn run_of(rows: &[(u64, usize)]) -> Option<(Vec<u8>, usize)> {
+        let rows: Vec<_> = rows.iter().map(|(seq, size)| (*seq, vec![1; *size])).collect();
+        encode(rows.iter().map(|(seq, value)| (*seq, value.as_slice())))
     }
 
     #[test]
     fn golden_bytes() {
-        let (value, count) = run_of(&[("g", 7, 1), ("g", 8, 2), ("g", 9, 1)]).unwrap();
+        let (value, count) = run_of(&[(7, 1), (8, 2), (9, 1)]).unwrap();
         assert_eq!((value.as_slice(), count), (&[2, 0, 1, 1, 0, 2, 1, 1, 0, 1, 1][..], 3));
         let run = decode(&key("g", 9), &value).unwrap().unwrap();
         assert_eq!((run.first, run.places), (7, vec![3..4, 6..8, 10..11]));
     }
 
     #[test]
-    fn a_run_ends_at_a_gap_at_another_channel_and_when_it_is_full() {
-        let count = |last| Some(run_of(&[("g", 1, 9), ("g", 2, 9), ("g", 3, 9), last])?.1);
-        assert_eq!(count(("g", 4, SIZE_MAX - 27)), Some(4));
-        assert_eq!(count(("g", 4, SIZE_MAX - 26)), Some(3));
-        assert_eq!(count(("g", 5, 9)), Some(3));
-        assert_eq!(count(("h", 4, 9)), Some(3));
-        assert_eq!(run_of(&[("g", 1, 9), ("g", 2, 9), ("h", 3, 9)]), None);
+    fn a_run_ends_at_a_gap_and_when_it_is_full() {
+        let count = |last| Some(run_of(&[(1, 9), (2, 9), (3, 9), last])?.1);
+        assert_eq!(count((4, SIZE_MAX - 27)), Some(4));
+        assert_eq!(count((4, SIZE_MAX - 26)), Some(3));
+        assert_eq!(count((5, 9)), Some(3));
+        assert_eq!(run_of(&[(1, 9), (2, 9), (4, 9)]), None);
     }
 
     #[test]
     fn a_run_that_is_empty_cut_or_longer_than_its_channel_is_damage() {
-        let (value, _) = run_of(&[("g", 1, 1), ("g", 2, 1), ("g", 3, 1)]).unwrap();
+        let (value, _) = run_of(&[(1, 1), (2, 1), (3, 1)]).unwrap();
         assert!(decode(&key("g", 3), &[VERSION]).is_err());
         assert!(decode(&key("g", 3), value.split_last().unwrap().1).is_err());
         assert!(decode(&key("g", 1), &value).is_err());

@@ -20,6 +20,11 @@ pub(crate) fn key(slot: SlotId, channel: &ChannelId, uid: &str) -> Result<Vec<u8
     Ok(channel_prefix(NAME, slot, channel)?.bytes(uid).done())
 }
 
+/// The same of a channel's prefix, which is that of its messages.
+pub(crate) fn join_key(prefix: &[u8], uid: &str) -> Vec<u8> {
+    [prefix, uid.as_bytes()].concat()
+}
+
 pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, ChannelId, Name), StorageError> {
     whole(NAME, "key", key, |key| Some((key.slot()?, key.channel()?, key.last_name()?)))
 }

@@ -153,10 +153,7 @@ impl Drop for StateLane {
 impl StateStorage for StateLane {
     fn persist(&self, persist: Persist, from: &CompletionSender) {
         let size = Outbox::persist_size(&persist);
-        let rows = match Handed::new(persist) {
-            Ok(rows) => rows,
-            Err(e) => return self.send(Request::Fail(e)),
-        };
+        let rows = Handed::new(persist);
         let before = self.queue_size.fetch_add(size, Ordering::Relaxed);
         self.send(Request::Persist { rows, size, from: from.clone() });
         if before < GATHER_SIZE_MAX && before + size >= GATHER_SIZE_MAX {

@@ -274,7 +274,7 @@ mod tests {
         let mut store = StateStore::open(&options).unwrap();
         let (applied, rows) = (LogId::default(), (1..=MESSAGE_COUNT).map(message).collect());
         let mut pending = Pending::default();
-        pending.add(Handed::new(Persist { slot: SLOT, applied, rows }).unwrap()).unwrap();
+        pending.add(Handed::new(Persist { slot: SLOT, applied, rows })).unwrap();
         store.commit(pending).unwrap();
         for _ in 0..2 {
             // What says that all have been made is written last.

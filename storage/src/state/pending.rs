@@ -1,8 +1,9 @@
 //! Rows on their way into the state database: what a shard hands over, and what gathers for one commit.
 
-use std::{collections::BTreeMap, ops::Range};
+mod histories;
 
-use byteview::ByteView;
+use std::{cmp::Ordering, collections::BTreeMap, mem};
+
 use fjall::{UserKey, UserValue};
 use jindou_core::{
     id::{LogId, Name, SlotId},
@@ -10,10 +11,10 @@ use jindou_core::{
     row::{Persist, Read, Row},
 };
 
+use self::histories::{Appended, Histories, messages_of};
 use crate::{
-    codec::Writer,
     error::StorageError,
-    keyspace::{self, Table, lookup::Hint, message, run},
+    keyspace::{self, RawRow, Table, lookup::Hint},
 };
 
 /// What a row takes in a memtable besides its key and value, about.
@@ -25,41 +26,18 @@ const ROW_SIZE: usize = 32;
 pub(super) struct Handed {
     pub(super) slot: SlotId,
     applied: LogId,
-    /// The keys of all messages, then their values: one allocation, which their rows in the memtable share.
-    bytes: ByteView,
-    /// Where each key and value stands.
-    messages: Vec<(Range<usize>, Range<usize>)>,
+    appended: Appended,
     hints: Vec<Hint>,
-    /// Whose messages they are.
-    channels: Vec<Name>,
     others: Vec<Row>,
 }
 
 impl Handed {
-    pub(super) fn new(Persist { slot, applied, mut rows }: Persist) -> Result<Self, StorageError> {
-        let stored =
-            || rows.iter().filter_map(|row| if let Row::Message(m) = row { Some(m) } else { None });
-        let count = stored().count();
-        let mut bytes = Writer::with_capacity(stored().map(|m| message::row_size(m)).sum());
-        let (mut messages, mut hints) = (Vec::with_capacity(count), Vec::with_capacity(2 * count));
-        let mut channels: Vec<Name> = Vec::new();
-        for stored in stored() {
-            let start = bytes.size();
-            bytes = message::write_key(bytes, slot, &stored.channel, stored.seq)?;
-            messages.push((start..bytes.size(), 0..0));
-            hints.extend(Hint::of(slot, stored));
-            if channels.last() != Some(&stored.channel.id) {
-                channels.push(stored.channel.id.clone());
-            }
-        }
-        for (stored, (_, value)) in stored().zip(&mut messages) {
-            let start = bytes.size();
-            bytes = message::write(bytes, stored);
-            *value = start..bytes.size();
-        }
-        rows.retain(|row| !matches!(row, Row::Message(_)));
-        let bytes = bytes.done().into();
-        Ok(Self { slot, applied, bytes, messages, hints, channels, others: rows })
+    pub(super) fn new(Persist { slot, applied, mut rows }: Persist) -> Self {
+        let appended = Appended::new(&rows);
+        let mut hints = Vec::with_capacity(2 * messages_of(&rows).count());
+        hints.extend(messages_of(&rows).flat_map(|message| Hint::of(slot, message)));
+        rows.retain(|row| !matches!(row, Row::Message(_) | Row::Sent { .. }));
+        Self { slot, applied, appended, hints, others: rows }
     }
 }
 
@@ -70,10 +48,17 @@ pub(super) struct Change {
     pub(super) value: Option<UserValue>,
 }
 
+impl From<RawRow> for Change {
+    fn from(RawRow { table, key, value }: RawRow) -> Self {
+        Self { table, key: key.into(), value: value.map(UserValue::from) }
+    }
+}
+
 /// Rows that are committed together.
 #[derive(Default)]
 pub(super) struct Pending {
-    /// In the order of writing.
+    histories: Histories,
+    /// All other rows, in the order of writing.
     changes: Vec<Change>,
     hints: Vec<Hint>,
     applied: BTreeMap<SlotId, LogId>,
@@ -85,27 +70,19 @@ pub(super) struct Pending {
 impl Pending {
     /// Takes rows and position over.
     pub(super) fn add(&mut self, handed: Handed) -> Result<(), StorageError> {
-        let Handed { slot, applied, bytes, messages, hints, channels, others } = handed;
-        for (key, value) in messages {
-            let (key, value) = (bytes.slice(key).into(), Some(bytes.slice(value).into()));
-            self.push(Change { table: Table::Message, key, value });
-        }
+        let Handed { slot, applied, appended, hints, others } = handed;
+        self.size += appended.size() as u64;
+        self.histories.add(slot, appended, &mut self.owners)?;
         self.hints.extend(hints);
-        self.owners.extend(channels);
         for row in others {
             let raw = keyspace::encode(slot, &row)?;
-            let (key, value) = (raw.key.into(), raw.value.map(UserValue::from));
-            self.push(Change { table: raw.table, key, value });
+            let value_size = raw.value.as_ref().map_or(0, Vec::len);
+            self.size += (raw.key.len() + value_size + ROW_SIZE) as u64;
+            self.changes.push(raw.into());
             self.owners.extend(owner_of(row));
         }
         self.applied.insert(slot, applied);
         Ok(())
-    }
-
-    fn push(&mut self, change: Change) {
-        let value_size = change.value.as_ref().map_or(0, |value| value.len());
-        self.size += (change.key.len() + value_size + ROW_SIZE) as u64;
-        self.changes.push(change);
     }
 
     /// Whether the answer to a read could be another one after the commit.
@@ -140,38 +117,27 @@ impl Pending {
         &self.hints
     }
 
-    /// What is left of all changes, positions among them. In the order of keys: a memtable then finds each place by the way
-    /// that it has just gone.
-    pub(super) fn into_changes(self) -> Vec<Change> {
+    /// What is left of all changes, positions among them. Those of a table in the order of keys: its memtable then finds each
+    /// place by the way that it has just gone.
+    pub(super) fn into_changes(self) -> impl Iterator<Item = Change> {
         let mut changes = self.changes;
-        changes.extend(self.applied.into_iter().map(|(slot, applied)| {
-            let raw = keyspace::encode_applied(slot, applied);
-            Change { table: raw.table, key: raw.key.into(), value: raw.value.map(UserValue::from) }
-        }));
-        changes.sort_by(|a, b| (a.table, &a.key).cmp(&(b.table, &b.key)));
-        changes.dedup_by(|later, kept| {
-            let is_same = later.table == kept.table && later.key == kept.key;
-            if is_same {
-                kept.value = later.value.take();
-            }
-            is_same
-        });
-        changes
+        let applied = self.applied.into_iter();
+        changes.extend(applied.map(|(slot, at)| Change::from(keyspace::encode_applied(slot, at))));
+        keep_last(&mut changes, |a, b| (a.table, &a.key).cmp(&(b.table, &b.key)));
+        self.histories.into_changes().chain(changes)
     }
 }
 
-/// Sorted changes, with the messages that follow each other as runs.
-pub(super) fn in_runs(changes: Vec<Change>) -> impl Iterator<Item = Change> {
-    let mut changes = changes.into_iter();
-    std::iter::from_fn(move || {
-        let messages = changes.as_slice().iter().map_while(|Change { table, key, value }| {
-            Some((&**key, value.as_deref()?)).filter(|_| *table == Table::Message)
-        });
-        let Some((value, count)) = run::encode(messages) else { return changes.next() };
-        // A copy: the key would keep all messages of its entry in memory.
-        let key = UserKey::new(&changes.nth(count - 1)?.key);
-        Some(Change { table: Table::Message, key, value: Some(value.into()) })
-    })
+/// Sorts items, and leaves the last of those that are equal.
+fn keep_last<T>(items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Ordering) {
+    items.sort_by(&compare);
+    items.dedup_by(|later, kept| {
+        let is_same = compare(later, kept).is_eq();
+        if is_same {
+            mem::swap(later, kept);
+        }
+        is_same
+    });
 }
 
 /// The channel or user by whose id a row is read, unless only scans, notices and starts read it.
@@ -204,13 +170,17 @@ mod tests {
 
     use std::sync::Arc;
 
-    use jindou_core::id::{ChannelId, ShardId};
+    use jindou_core::{
+        id::{ChannelId, ShardId},
+        message::Message,
+    };
     use proptest::{collection::vec, prelude::*};
 
     use super::*;
     use crate::{
         MemoryState, StateStorage, completions,
-        testing::{any_read, any_row},
+        keyspace::{message, run},
+        testing::{any_message, any_read, any_row},
         wait,
     };
 
@@ -223,21 +193,47 @@ mod tests {
     fn pending(entries: &[Vec<Row>]) -> Pending {
         let mut pending = Pending::default();
         for (index, rows) in (1..).zip(entries) {
-            pending.add(Handed::new(persist(index, rows.clone())).unwrap()).unwrap();
+            pending.add(Handed::new(persist(index, rows.clone()))).unwrap();
         }
         pending
     }
 
+    /// The rows that a change stands for: a run stands for its messages.
+    fn singly(Change { table, key, value }: Change) -> Vec<RawRow> {
+        let row = |key, value| RawRow { table, key, value };
+        let stored = value.as_ref().filter(|_| table == Table::Message);
+        let Some((value, run)) = stored.and_then(|v| Some((v, run::decode(&key, v).unwrap()?)))
+        else {
+            return vec![row(key.to_vec(), value.map(|value| value.to_vec()))];
+        };
+        let (prefix, _) = message::split_key(&key).unwrap();
+        let one =
+            |(seq, place)| row(message::join_key(prefix, seq), value.get(place).map(Vec::from));
+        (run.first..).zip(run.places).map(one).collect()
+    }
+
+    /// Few channels and seqs, so that rows follow, and replace, each other.
+    fn any_chat_row() -> impl Strategy<Value = Row> {
+        ("[gh]", 1..3_u8, 1..12_u64, any_message(), any::<bool>()).prop_map(
+            |(id, kind, seq, message, is_message)| {
+                let channel = ChannelId::new(id, kind);
+                match is_message {
+                    true => Row::Message(Arc::new(Message { channel, seq, ..message })),
+                    false => Row::Sent { channel, uid: (message.id % 3).to_string().into(), seq },
+                }
+            },
+        )
+    }
+
     #[test]
     fn messages_that_follow_each_other_become_a_run() {
-        let change = |(id, seq)| Change {
-            table: Table::Message,
-            key: message::key(SLOT, &ChannelId::new(id, 2), seq).unwrap().into(),
-            value: Some([1].into()),
+        let row = |(id, seq)| {
+            let value = [&[1][..], &[0; 26]].concat();
+            Row::Message(message::decode(&ChannelId::new(id, 2), seq, &value).unwrap())
         };
-        let changes =
-            [("g", 1), ("g", 2), ("g", 3), ("g", 4), ("h", 1), ("h", 2)].map(change).into();
-        let rows = in_runs(changes).map(|change| {
+        let entries = [[("g", 1), ("h", 1), ("g", 2)], [("g", 3), ("g", 4), ("h", 2)]];
+        let changes = pending(&entries.map(|entry| entry.map(row).into())).into_changes();
+        let rows = changes.filter(|change| change.table == Table::Message).map(|change| {
             let (_, channel, seq) = message::parse_key(&change.key).unwrap();
             let run = run::decode(&change.key, &change.value.unwrap()).unwrap();
             (channel.id.to_string(), run.map_or(seq, |run| run.first)..=seq)
@@ -248,14 +244,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_last_change_of_each_row_is_left_in_order(entries in vec(vec(any_row(), 0..12), 1..12)) {
+        fn the_last_change_of_each_row_is_left_in_order(
+            entries in vec(vec(prop_oneof![any_row(), any_chat_row()], 0..24), 1..12),
+        ) {
             let rows = entries.iter().flatten().map(|row| keyspace::encode(SLOT, row).unwrap());
             let applied = persist(entries.len() as u64, Vec::new()).applied;
             let rows = rows.chain([keyspace::encode_applied(SLOT, applied)]);
             let last: BTreeMap<_, _> = rows.map(|raw| ((raw.table, raw.key), raw.value)).collect();
-            let left = pending(&entries).into_changes().into_iter().map(|Change { table, key, value }| {
-                ((table, key.to_vec()), value.map(|value| value.to_vec()))
-            });
+            let left = pending(&entries).into_changes().flat_map(singly);
+            let left = left.map(|raw| ((raw.table, raw.key), raw.value));
             prop_assert_eq!(left.collect::<Vec<_>>(), Vec::from_iter(last));
         }
 

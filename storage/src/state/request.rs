@@ -13,13 +13,7 @@ use crate::{
 };
 
 pub(super) enum Request {
-    Persist {
-        rows: Handed,
-        size: usize,
-        from: CompletionSender,
-    },
-    /// A row was applied that can't be stored: a broken invariant of ours.
-    Fail(StorageError),
+    Persist { rows: Handed, size: usize, from: CompletionSender },
     Query(Query, SlotId, Done),
     Install(Install, SlotId, Done),
     Sync(Done),
@@ -45,7 +39,7 @@ impl Request {
         match self {
             Self::Persist { rows, .. } => Some(rows.slot),
             Self::Query(_, slot, _) | Self::Install(_, slot, _) => Some(*slot),
-            Self::Fail(_) | Self::Sync(_) | Self::Stop => None,
+            Self::Sync(_) | Self::Stop => None,
         }
     }
 
@@ -57,7 +51,7 @@ impl Request {
             Self::Query(_, _, done) | Self::Install(_, _, done) | Self::Sync(done) => {
                 done.answer(Err(error.clone()));
             }
-            Self::Persist { .. } | Self::Fail(_) | Self::Stop => {}
+            Self::Persist { .. } | Self::Stop => {}
         }
     }
 }

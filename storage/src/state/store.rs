@@ -14,7 +14,7 @@ use super::{
     lookups::{LookupTables, Lookups},
     messages,
     owners::{Changed, Owners},
-    pending::{self, Pending},
+    pending::Pending,
 };
 use crate::{
     database::{self, STATE_WORKER_COUNT},
@@ -170,7 +170,7 @@ impl StateStore {
         let mut removed_from = BTreeSet::new();
         let mut changed = Changed::default();
         let mut size = pending.size() + self.lookups.add(&mut batch, pending.hints());
-        for row in pending::in_runs(pending.into_changes()) {
+        for row in pending.into_changes() {
             let keyspace = self.tables.get(row.table);
             match row.value {
                 Some(value) => {

@@ -244,11 +244,9 @@ impl Writer {
                 self.reports.push((from, size));
                 self.commit_at.get_or_insert_with(|| Instant::now() + GATHER_TIME);
                 if let Err(e) = self.pending.add(rows) {
-                    self.perform(Request::Fail(e));
+                    // A row was applied that can't be stored: a broken invariant of ours.
+                    self.poison(&e.to_string());
                 }
-            }
-            Request::Fail(e) => {
-                self.poison(&e.to_string());
             }
             Request::Query(query, slot, done) => {
                 // What was handed over before must be in the view.

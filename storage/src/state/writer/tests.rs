@@ -43,7 +43,7 @@ impl Desk {
     }
 
     fn persist(&self, slot: SlotId, rows: Vec<Row>) {
-        let rows = Handed::new(Persist { slot, applied: at(1), rows }).unwrap();
+        let rows = Handed::new(Persist { slot, applied: at(1), rows });
         self.queue.send(Request::Persist { rows, size: 0, from: self.sender.clone() }).unwrap();
     }
 

@@ -1,0 +1,168 @@
+//! Messages, and the seqs that their senders have sent, by channel. They are most of all rows, so a commit sorts channels
+//! instead of rows, and makes keys only for what it writes.
+
+use std::ops::Range;
+
+use jindou_core::{
+    id::{ChannelId, Name, SlotId},
+    map::{Map, Set},
+    message::Message,
+    row::Row,
+};
+
+use super::{Change, ROW_SIZE, keep_last};
+use crate::{
+    codec::{Writer, name_bytes},
+    error::StorageError,
+    keyspace::{Table, message, run, sent},
+};
+
+/// What an entry adds to histories.
+pub(super) struct Appended {
+    /// The values of its messages.
+    values: Vec<u8>,
+    /// In the order of writing.
+    items: Vec<Item>,
+}
+
+struct Item {
+    channel: ChannelId,
+    seq: u64,
+    what: What,
+}
+
+enum What {
+    /// A message, whose value stands here.
+    Message(Range<usize>),
+    SentBy(Name),
+}
+
+pub(super) fn messages_of(rows: &[Row]) -> impl Iterator<Item = &Message> {
+    rows.iter()
+        .filter_map(|row| if let Row::Message(stored) = row { Some(&**stored) } else { None })
+}
+
+impl Appended {
+    /// Those of the rows that are messages or sent seqs.
+    pub(super) fn new(rows: &[Row]) -> Self {
+        let mut values = Writer::with_capacity(messages_of(rows).map(message::size_max).sum());
+        let mut items = Vec::with_capacity(rows.len());
+        for row in rows {
+            if let Row::Message(stored) = row {
+                let start = values.size();
+                values = message::write(values, stored);
+                let what = What::Message(start..values.size());
+                items.push(Item { channel: stored.channel.clone(), seq: stored.seq, what });
+            } else if let Row::Sent { channel, uid, seq } = row {
+                let what = What::SentBy(uid.clone());
+                items.push(Item { channel: channel.clone(), seq: *seq, what });
+            }
+        }
+        Self { values: values.done(), items }
+    }
+
+    /// About how much its rows would take in memtables, each by itself.
+    pub(super) fn size(&self) -> usize {
+        let keys = self.items.iter().map(|item| message::key_size(&item.channel) + ROW_SIZE);
+        self.values.len() + keys.sum::<usize>()
+    }
+}
+
+/// What the entries of a commit add to histories.
+#[derive(Default)]
+pub(super) struct Histories {
+    /// Of each entry.
+    values: Vec<Vec<u8>>,
+    channels: Map<(SlotId, ChannelId), History>,
+}
+
+/// What they add to that of one channel, in the order of writing.
+#[derive(Default)]
+struct History {
+    /// How the channel's keys begin, in both tables.
+    prefix: Vec<u8>,
+    messages: Vec<Place>,
+    sent: Vec<(Name, u64)>,
+}
+
+/// Where the value of a message stands.
+struct Place {
+    seq: u64,
+    entry: usize,
+    value: Range<usize>,
+}
+
+impl Histories {
+    /// Takes an entry over. The ids of its channels come to stand in `owners`.
+    pub(super) fn add(
+        &mut self,
+        slot: SlotId,
+        Appended { values, items }: Appended,
+        owners: &mut Set<Name>,
+    ) -> Result<(), StorageError> {
+        let entry = self.values.len();
+        self.values.push(values);
+        for items in items.chunk_by(|a, b| a.channel == b.channel) {
+            let Some(Item { channel, .. }) = items.first() else { continue };
+            let history = self.channels.entry((slot, channel.clone())).or_default();
+            if history.prefix.is_empty() {
+                history.prefix = message::prefix(slot, channel)?;
+                owners.insert(channel.id.clone());
+            }
+            for Item { seq, what, .. } in items {
+                match what {
+                    What::Message(value) => {
+                        history.messages.push(Place { seq: *seq, entry, value: value.clone() });
+                    }
+                    What::SentBy(uid) => {
+                        name_bytes(sent::NAME, uid)?;
+                        history.sent.push((uid.clone(), *seq));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The rows of both tables, in the order of their keys.
+    pub(super) fn into_changes(self) -> impl Iterator<Item = Change> {
+        let mut histories: Vec<History> = self.channels.into_values().collect();
+        histories.sort_unstable_by(|a, b| a.prefix.cmp(&b.prefix));
+        let (mut messages, mut sent) = (Vec::new(), Vec::new());
+        for mut history in histories {
+            history.write_messages(&self.values, &mut messages);
+            history.write_sent(&mut sent);
+        }
+        messages.into_iter().chain(sent)
+    }
+}
+
+impl History {
+    /// Messages that follow each other become runs.
+    fn write_messages(&mut self, values: &[Vec<u8>], changes: &mut Vec<Change>) {
+        keep_last(&mut self.messages, |a, b| a.seq.cmp(&b.seq));
+        let value_of = |place: &Place| {
+            values.get(place.entry).and_then(|all| all.get(place.value.clone())).unwrap_or_default()
+        };
+        let mut rest = self.messages.iter();
+        while let Some(first) = rest.as_slice().first() {
+            let (value, count) =
+                match run::encode(rest.clone().map(|place| (place.seq, value_of(place)))) {
+                    Some((run, count)) => (run.into(), count),
+                    None => (value_of(first).into(), 1),
+                };
+            let Some(last) = rest.nth(count - 1) else { break };
+            let key = message::join_key(&self.prefix, last.seq).into();
+            changes.push(Change { table: Table::Message, key, value: Some(value) });
+        }
+    }
+
+    fn write_sent(&mut self, changes: &mut Vec<Change>) {
+        keep_last(&mut self.sent, |(a, _), (b, _)| a.cmp(b));
+        changes.extend(self.sent.iter().map(|(uid, seq)| Change {
+            table: Table::Sent,
+            key: sent::join_key(&self.prefix, uid).into(),
+            value: Some(sent::encode(*seq).into()),
+        }));
+    }
+}
