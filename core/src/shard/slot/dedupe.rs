@@ -9,6 +9,7 @@ use std::{collections::VecDeque, hash::Hasher};
 
 use hashbrown::HashTable;
 use siphasher::sip128::{Hasher128, SipHasher13};
+use smallvec::SmallVec;
 
 use crate::{
     entry::DedupeWindow,
@@ -23,19 +24,35 @@ const MARK_MS: u64 = 1_000;
 /// Remembered sends, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Dedupe {
-    /// With the indexes of their entries. In one piece: they stay for minutes, and small ones would hold on to the memory
-    /// around them.
-    records: VecDeque<(u64, DedupeRecord)>,
+    /// In one piece: they stay for minutes, and small ones would hold on to the memory around them.
+    records: VecDeque<Record>,
+    /// The entries that they came with. Records after the last are of the one that is being applied.
+    entries: VecDeque<Closed>,
     /// How many have fallen out: the number of the first record.
     first: u64,
-    /// The number of the first record that is in no row yet.
-    unwritten: u64,
     /// Records before this number may be known by the client number alone.
     plain_until: u64,
     /// By their digests.
     spots: HashTable<Spot>,
     /// When this replica had applied which records, by `Now::mono_ms`. Not state.
     marks: VecDeque<(u64, u64)>,
+}
+
+/// A send, and what it was answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Record {
+    digest: u128,
+    id: i64,
+    seq: u64,
+}
+
+/// An entry with sends: one row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Closed {
+    index: u64,
+    time_ms: i64,
+    /// The number of the record after its last.
+    end: u64,
 }
 
 /// Where a record stands. Small, since a lookup meets many.
@@ -77,7 +94,8 @@ pub(crate) fn digest(
     let parts = parts.into_iter().chain(content);
     let size = parts.clone().map(|part| size_of::<usize>() + part.len()).sum::<usize>();
     // In one piece: many small ones take the hasher twice the time.
-    let mut bytes = Vec::with_capacity(1 + size);
+    let mut bytes = SmallVec::<[u8; 512]>::new();
+    bytes.reserve_exact(1 + size);
     bytes.push(channel.kind);
     for part in parts {
         bytes.extend_from_slice(&part.len().to_le_bytes());
@@ -115,9 +133,11 @@ impl Dedupe {
     pub(crate) fn new(entries: Vec<(u64, Vec<DedupeRecord>)>) -> Self {
         let mut this = Self::default();
         for (index, records) in entries {
-            records.into_iter().for_each(|record| this.insert(index, record));
+            records.iter().for_each(|record| this.insert(record.digest, (record.id, record.seq)));
+            if let Some(DedupeRecord { time_ms, .. }) = records.first().copied() {
+                this.entries.push_back(Closed { index, time_ms, end: this.next() });
+            }
         }
-        this.unwritten = this.next();
         // Which of them have their content in the digest is not written down.
         this.plain_until = this.next();
         this
@@ -150,9 +170,11 @@ impl Dedupe {
             self.marks.pop_front();
         }
         let old = self.marks.front().filter(|mark| is_old(mark)).map_or(0, |(_, next)| *next);
-        let young = usize::try_from(old.saturating_sub(self.first)).unwrap_or(usize::MAX);
-        let young = self.records.get(young);
-        let age_ms = young.map_or(0, |(_, record)| unix_ms.saturating_sub(record.time_ms));
+        let young = match self.entries.front() {
+            Some(oldest) if oldest.end > old => Some(oldest),
+            _ => self.entries.get(self.entries.partition_point(|entry| entry.end <= old)),
+        };
+        let age_ms = young.map_or(0, |entry| unix_ms.saturating_sub(entry.time_ms));
         DedupeWindow { ms: wanted.ms.max(u64::try_from(age_ms).unwrap_or(0)), ..wanted }
     }
 
@@ -170,9 +192,9 @@ impl Dedupe {
         self.spots.find(Spot::hash(hint), is_it).copied()
     }
 
-    fn at(&self, spot: Spot) -> Option<&DedupeRecord> {
+    fn at(&self, spot: Spot) -> Option<&Record> {
         let place = spot.number.wrapping_sub(Spot::end_of(self.first));
-        self.records.get(place as usize).map(|(_, record)| record)
+        self.records.get(place as usize)
     }
 
     fn forget(&mut self, gone: Spot) {
@@ -192,14 +214,14 @@ impl Dedupe {
         self.plain_until = self.next() + 1;
     }
 
-    /// Makes a send of this entry known at once, so that the next one meets it.
-    pub(crate) fn insert(&mut self, index: u64, record: DedupeRecord) {
-        if let Some(older) = self.spot_of(record.digest) {
+    /// Makes a send of the entry that is being applied known at once, so that the next one meets it.
+    pub(crate) fn insert(&mut self, digest: u128, (id, seq): (i64, u64)) {
+        if let Some(older) = self.spot_of(digest) {
             self.forget(older);
         }
-        let spot = Spot::new(record.digest, self.next());
+        let spot = Spot::new(digest, self.next());
         self.spots.insert_unique(Spot::hash(spot.hint), spot, |spot| Spot::hash(spot.hint));
-        self.records.push_back((index, record));
+        self.records.push_back(Record { digest, id, seq });
     }
 
     /// Ends an entry: its sends become one row, and what is over time or count falls out. Returns
@@ -211,32 +233,49 @@ impl Dedupe {
         window: DedupeWindow,
         rows: &mut Vec<Row>,
     ) -> u64 {
-        let written = usize::try_from(self.unwritten - self.first).unwrap_or(usize::MAX);
-        let new: Vec<_> = self.records.range(written..).map(|(_, record)| *record).collect();
-        if !new.is_empty() {
-            self.unwritten = self.next();
-            rows.push(Row::Dedupe { index, records: Some(new) });
+        let written = self.count_until(self.entries.back().map_or(self.first, |last| last.end));
+        if written < self.records.len() {
+            let stored = |&Record { digest, id, seq }| DedupeRecord { digest, id, seq, time_ms };
+            let records = Some(self.records.range(written..).map(stored).collect());
+            rows.push(Row::Dedupe { index, records });
+            self.entries.push_back(Closed { index, time_ms, end: self.next() });
         }
         let count_max = usize::try_from(window.count_max).unwrap_or(usize::MAX);
         let oldest_ms = time_ms.saturating_sub_unsigned(window.ms);
         let mut cut = 0;
-        while let Some((index, oldest)) = self.records.front() {
-            let (index, expired) = (*index, oldest.time_ms < oldest_ms);
-            if !expired && self.records.len() <= count_max {
+        while let Some(oldest) = self.entries.front().copied() {
+            let is_expired = oldest.time_ms < oldest_ms;
+            if !is_expired && self.records.len() <= count_max {
                 break;
             }
-            while let Some((_, record)) = self.records.pop_front_if(|(of, _)| *of == index) {
-                cut += u64::from(!expired);
-                self.forget(Spot::new(record.digest, self.first));
-                self.first += 1;
+            if !is_expired {
+                cut += oldest.end - self.first;
             }
-            rows.push(Row::Dedupe { index, records: None });
+            self.remove_until(oldest.end);
+            self.entries.pop_front();
+            rows.push(Row::Dedupe { index: oldest.index, records: None });
         }
         if cut > 0 {
-            // The ring goes round all of its memory, which has just doubled when it is full.
-            self.records.shrink_to(count_max.saturating_add(count_max / 8));
+            // A ring goes round all of its memory, which has just doubled when it is full.
+            let room = count_max.saturating_add(count_max / 8);
+            self.records.shrink_to(room);
+            self.entries.shrink_to(room);
         }
         cut
+    }
+
+    /// How many records stand before this number.
+    fn count_until(&self, number: u64) -> usize {
+        usize::try_from(number - self.first).unwrap_or(usize::MAX)
+    }
+
+    fn remove_until(&mut self, number: u64) {
+        while self.first < number
+            && let Some(record) = self.records.pop_front()
+        {
+            self.forget(Spot::new(record.digest, self.first));
+            self.first += 1;
+        }
     }
 }
 
@@ -244,8 +283,8 @@ impl Dedupe {
 mod tests {
     use super::*;
 
-    fn record(n: u8, time_ms: i64) -> DedupeRecord {
-        DedupeRecord { digest: n.into(), id: n.into(), seq: n.into(), time_ms }
+    fn insert(dedupe: &mut Dedupe, n: u8) {
+        dedupe.insert(n.into(), (n.into(), n.into()));
     }
 
     fn window(count_max: u64) -> DedupeWindow {
@@ -269,10 +308,11 @@ mod tests {
 
     #[test]
     fn sends_by_their_number_alone_are_looked_for_while_there_may_be_some() {
-        let mut dedupe = Dedupe::new(vec![(1, vec![record(1, 1)])]);
+        let mut dedupe =
+            Dedupe::new(vec![(1, vec![DedupeRecord { digest: 1, id: 1, seq: 1, time_ms: 1 }])]);
         assert!(dedupe.has_plain());
         let add = |dedupe: &mut Dedupe, n: u8| {
-            dedupe.insert(n.into(), record(n, n.into()));
+            insert(dedupe, n);
             dedupe.close_entry(n.into(), n.into(), window(2), &mut Vec::new());
             dedupe.has_plain()
         };
@@ -286,7 +326,7 @@ mod tests {
         let mut dedupe = Dedupe::default();
         let mut rows = Vec::new();
         for n in 1..=4u8 {
-            dedupe.insert(n.into(), record(n, n.into()));
+            insert(&mut dedupe, n);
             let cut = dedupe.close_entry(n.into(), n.into(), window(3), &mut rows);
             assert_eq!(cut, u64::from(n == 4));
         }
@@ -300,7 +340,7 @@ mod tests {
     fn a_full_window_takes_little_more_room_than_its_sends() {
         let mut dedupe = Dedupe::default();
         for n in 0..=255 {
-            dedupe.insert(n.into(), record(n, 0));
+            insert(&mut dedupe, n);
             dedupe.close_entry(n.into(), 0, window(64), &mut Vec::new());
         }
         assert_eq!((dedupe.records.len(), dedupe.records.capacity()), (64, 72));
@@ -310,10 +350,9 @@ mod tests {
     #[test]
     fn the_newest_of_the_same_sends_is_known_until_it_falls_out() {
         let mut dedupe = Dedupe { first: u64::from(u32::MAX) - 1, ..Dedupe::default() };
-        dedupe.unwritten = dedupe.first;
         for (index, id) in [(1, 7), (2, 8), (3, 8), (4, 9)] {
-            let record = DedupeRecord { id, ..record(u8::from(index != 4), 0) };
-            dedupe.insert(index, record);
+            let n = index != 4;
+            dedupe.insert(n.into(), (id, n.into()));
             let window = DedupeWindow { count_max: 2, ms: 100 };
             dedupe.close_entry(index, 0, window, &mut Vec::new());
         }
@@ -329,7 +368,7 @@ mod tests {
         let mut step = |dedupe: &mut Dedupe, n: u8, unix_ms: i64, mono_ms: u64| {
             let wanted = DedupeWindow { count_max: 9, ms: 5_000 };
             let window = dedupe.window(wanted, unix_ms, mono_ms);
-            dedupe.insert(n.into(), record(n, unix_ms));
+            insert(dedupe, n);
             dedupe.close_entry(n.into(), unix_ms, window, &mut rows);
             dedupe.mark(mono_ms);
             (1..=n).filter(|n| dedupe.find((*n).into()).is_some()).collect::<Vec<u8>>()
@@ -349,8 +388,10 @@ mod tests {
         let mut dedupe = Dedupe::default();
         let mut rows = Vec::new();
         for n in 1..=9u8 {
-            dedupe.insert(n.into(), record(n, n.into()));
-            dedupe.close_entry(n.into(), n.into(), window(4), &mut rows);
+            insert(&mut dedupe, n);
+            if n % 4 != 0 {
+                dedupe.close_entry(n.into(), n.into(), window(4), &mut rows);
+            }
         }
         let mut kept = std::collections::BTreeMap::new();
         for row in rows {
@@ -363,5 +404,11 @@ mod tests {
         }
         let again = Dedupe::new(kept.into_iter().collect());
         assert_eq!(again.records, dedupe.records);
+        let entries = |dedupe: &Dedupe| -> Vec<_> {
+            let entries = dedupe.entries.iter();
+            entries.map(|entry| (entry.index, entry.time_ms, entry.end - dedupe.first)).collect()
+        };
+        assert_eq!(entries(&dedupe), [(6, 6, 1), (7, 7, 2), (9, 9, 4)]);
+        assert_eq!(entries(&again), entries(&dedupe));
     }
 }

@@ -113,7 +113,7 @@ impl Slots {
                 }
             }
             Command::Once { key, count } => {
-                self.apply_once(place, (u128::from_le_bytes(key), count), gathered);
+                self.apply_once(slot, (u128::from_le_bytes(key), count), gathered);
             }
             Command::Changed { original } => {
                 gathered.original = Some(u128::from_le_bytes(original));

@@ -11,7 +11,7 @@ use crate::{
     id::{ChannelId, Name, pair_of},
     message::{Message, SharedMessage, flag},
     notice::{Notice, tell},
-    row::{DedupeRecord, Row},
+    row::Row,
     shard::{
         context::Context,
         slot::{Outcome, Slots, Waiter, dedupe},
@@ -79,8 +79,7 @@ impl Slots {
             state.dedupe.expect_plain();
         }
         for digest in std::iter::once(digest).chain(original) {
-            let record = DedupeRecord { digest, id: message.id, seq, time_ms };
-            state.dedupe.insert(index, record);
+            state.dedupe.insert(digest, (message.id, seq));
         }
         ctx.vars.stored += 1;
         push_rows(&message, &mut gathered.rows);

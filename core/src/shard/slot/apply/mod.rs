@@ -29,7 +29,7 @@ use crate::{
     map::Map,
     message::SharedMessage,
     notice::NewNotice,
-    row::{DedupeRecord, Persist, Row},
+    row::{Persist, Row},
     shard::{
         context::Context,
         store::Store,
@@ -305,20 +305,14 @@ impl Slots {
     }
 
     /// A request that may come twice: so many commands behind it take effect once.
-    fn apply_once(
-        &mut self,
-        Place { slot, index, time_ms }: Place,
-        (digest, count): (u128, u32),
-        gathered: &mut Gathered,
-    ) {
+    fn apply_once(&mut self, slot: SlotId, (digest, count): (u128, u32), gathered: &mut Gathered) {
         let Some(state) = self.by_id.get_mut(&slot) else {
             return;
         };
         if state.dedupe.find(digest).is_some() {
             gathered.repeated = count;
         } else {
-            let record = DedupeRecord { digest, id: 0, seq: 0, time_ms };
-            state.dedupe.insert(index, record);
+            state.dedupe.insert(digest, (0, 0));
         }
     }
 
