@@ -2,6 +2,7 @@
 
 use std::{fmt, ops::Deref, sync::Arc};
 
+use indexmap::Equivalent;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::entry::AsText;
@@ -268,6 +269,19 @@ impl ChannelId {
     }
 }
 
+/// Finds a [`ChannelId`] in a map without making one: it has the same hash.
+#[derive(Hash)]
+pub(crate) struct ChannelRef<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) kind: u8,
+}
+
+impl Equivalent<ChannelId> for ChannelRef<'_> {
+    fn equivalent(&self, key: &ChannelId) -> bool {
+        (self.id, self.kind) == (&key.id, key.kind)
+    }
+}
+
 /// The stored id of the person channel of two uids: the one with the larger CRC-32 first. When
 /// both hashes are equal the larger string is first (v2 gives two ids then).
 pub fn person_channel(a: &str, b: &str) -> String {
@@ -317,6 +331,14 @@ mod tests {
         let id = ConnId::new(ShardId(3), 4_000_000, 77);
         assert_eq!((id.shard(), id.place()), (ShardId(3), 4_000_000));
         assert!(id.0 < 1 << 53);
+    }
+
+    #[test]
+    fn a_channel_is_found_by_its_parts() {
+        let ids = (0..100).map(|n| ChannelId::new(format!("u{n}"), 1));
+        let channels: crate::map::Set<ChannelId> = ids.collect();
+        let place_of = |id, kind| channels.get_index_of(&ChannelRef { id, kind });
+        assert_eq!([place_of("u7", 1), place_of("u7", 2), place_of("u", 1)], [Some(7), None, None]);
     }
 
     #[test]

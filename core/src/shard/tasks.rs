@@ -23,7 +23,9 @@ impl Shard {
             }
             self.ctx.is_overloaded = self.delivery.is_overloaded();
             let Some(task) = self.ctx.local.pop_front() else {
-                return;
+                // They begin at the front again, which the processor has in its cache.
+                self.ctx.acks.clear();
+                return self.ctx.local.clear();
             };
             let waiting = self.ctx.local.len();
             self.on_task(task);

@@ -113,44 +113,35 @@ impl SendGate {
         task: Arc<SendTask>,
         epoch: Epoch,
     ) {
-        let channel_id = task.message.channel.clone();
+        let channel_id = &task.message.channel;
         let slot = channel_id.slot(ctx.settings.slot_count);
         if !ctx.leads(slot) {
             return self.send_again(ctx, slot, &task, epoch);
         }
         let store = &mut judge.store;
-        let loaded = store.loaded_channel(&channel_id).map(|channel| channel.gated_count());
-        let waiting = loaded.unwrap_or_else(|| store.waiting_for_channel(&channel_id));
+        let loaded = store.loaded_channel(channel_id).map(|channel| channel.gated_count());
+        let waiting = loaded.unwrap_or_else(|| store.waiting_for_channel(channel_id));
         if waiting >= WAITING_SENDS_MAX {
             ctx.vars.shed += 1;
             return self.send_again(ctx, slot, &task, epoch);
         }
         if loaded.is_none()
-            && store.channel(ctx, &channel_id, || Task::Send(task.clone(), epoch)).is_none()
+            && store.channel(ctx, channel_id, || Task::Send(task.clone(), epoch)).is_none()
         {
             return;
         }
-        match judge.judge(ctx, &task) {
-            Verdict::Now(code) => {
-                let Some(channel) = judge.store.loaded_channel(&channel_id) else {
-                    return;
-                };
-                if channel.has_gated() {
-                    let verdict = Some(code);
-                    let gated = Gated { task, epoch, question: None, verdict, opens_sender: false };
-                    channel.push_gated(gated);
-                } else {
-                    self.decided(ctx, judge, (&task, epoch), (code, false));
-                }
-            }
-            Verdict::Ask(question) => {
-                if let Some(channel) = judge.store.loaded_channel(&channel_id) {
-                    let question = Some(self.ask(ctx, channel, question));
-                    let gated = Gated { task, epoch, question, verdict: None, opens_sender: false };
-                    channel.push_gated(gated);
-                }
-            }
+        let verdict = judge.judge(ctx, &task);
+        if let (Verdict::Now(code), 0) = (&verdict, waiting) {
+            return self.decided(ctx, judge, (slot, &task, epoch), (*code, false));
         }
+        let Some(channel) = judge.store.loaded_channel(channel_id) else {
+            return;
+        };
+        let (question, verdict) = match verdict {
+            Verdict::Now(code) => (None, Some(code)),
+            Verdict::Ask(question) => (Some(self.ask(ctx, channel, question)), None),
+        };
+        channel.push_gated(Gated { task, epoch, question, verdict, opens_sender: false });
     }
 
     /// Asks another slot, and gives the question's number. Sends in a row of one step share it: all have come before it is answered.
@@ -186,9 +177,10 @@ impl SendGate {
             Some(channel) => channel.decide_gated(id, code, opens_sender),
             None => Vec::new(),
         };
+        let slot = channel_id.slot(ctx.settings.slot_count);
         for Gated { task, epoch, verdict, opens_sender, .. } in decided {
             let code = verdict.unwrap_or(Code::SystemError);
-            self.decided(ctx, judge, (&task, epoch), (code, opens_sender));
+            self.decided(ctx, judge, (slot, &task, epoch), (code, opens_sender));
         }
     }
 
@@ -197,10 +189,9 @@ impl SendGate {
         &mut self,
         ctx: &mut Context,
         judge: &mut Judge<'_>,
-        (task, epoch): (&Arc<SendTask>, Epoch),
+        (slot, task, epoch): (SlotId, &Arc<SendTask>, Epoch),
         (code, opens_sender): (Code, bool),
     ) {
-        let slot = task.message.channel.slot(ctx.settings.slot_count);
         let refused = self.inflows.get(&(slot, task.from)).is_some_and(|i| i.refuses(epoch));
         let message = &task.message;
         // By which rules a message is another one is heard in a moment.
@@ -341,16 +332,13 @@ impl Judge<'_> {
                 return Verdict::Now(Code::Success);
             }
             // Asked of memory first: most receivers live on this shard when there are few.
-            let personal = ChannelId::new(receiver, kind::PERSON);
-            if ctx.leads_now(personal.slot(ctx.settings.slot_count))
-                && let Some(personal) = self.store.loaded_channel(&personal)
+            if ctx.leads_now(ctx.slot_of(receiver))
+                && let Some(personal) = self.store.loaded_personal(receiver)
             {
                 return Verdict::Now(check_person(personal, sender, ctx.settings.person_allow_off));
             }
-            return Verdict::Ask(Question::Person {
-                sender: message.from.clone(),
-                receiver: personal.id,
-            });
+            let (sender, receiver) = (message.from.clone(), receiver.into());
+            return Verdict::Ask(Question::Person { sender, receiver });
         }
         match channel_id.command_base() {
             Some(base) if passes_without_lists(&base, sender, false) => Verdict::Now(Code::Success),

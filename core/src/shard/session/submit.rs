@@ -13,7 +13,7 @@ use crate::{
     effect::Effect,
     envelope::Origin,
     hook::SenderSession,
-    id::{ChannelId, ConnId, Name, has_special_char, person_channel},
+    id::{ChannelId, ConnId, Name, has_special_char, person_channel, person_peer},
     message::Message,
     shard::{
         context::{Context, Reason, Refused},
@@ -75,6 +75,15 @@ impl Unchecked {
     pub(super) const fn is_full(&self) -> bool {
         self.sends.len() >= SENDS_MAX || self.keys.is_full()
     }
+
+    /// The channel of the last one, if it went from the same user to the same person.
+    fn last_channel(&self, uid: &Name, send: &Send<'_>) -> Option<ChannelId> {
+        let Message { channel, from, .. } = &self.sends.last()?.message;
+        let is_same = from == uid
+            && [channel.kind, send.channel_type] == [kind::PERSON; 2]
+            && person_peer(&channel.id, uid) == send.channel_id;
+        is_same.then(|| channel.clone())
+    }
 }
 
 /// A SEND: when its key is checked, its message goes to the slot of its channel, or the sender hears why
@@ -114,7 +123,9 @@ pub(super) fn submit(
     let message = Message {
         id,
         seq: 0,
-        channel: stored_channel(&live.uid, send.channel_id, send.channel_type),
+        channel: unchecked
+            .last_channel(&live.uid, send)
+            .unwrap_or_else(|| stored_channel(&live.uid, send.channel_id, send.channel_type)),
         from: live.uid.clone(),
         client_msg_no: send.client_msg_no.into(),
         flags,

@@ -2,6 +2,8 @@
 
 use std::hash::Hash;
 
+use indexmap::Equivalent;
+
 use crate::map::Map;
 
 /// Loaded values, and what waits for those that are being loaded.
@@ -47,7 +49,7 @@ impl<K: Hash + Eq + Clone, V, W> Default for Cache<K, V, W> {
 
 impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
     /// The value if it is loaded.
-    pub(crate) fn get(&mut self, key: &K) -> Option<&mut V> {
+    pub(crate) fn get(&mut self, key: &(impl Hash + Equivalent<K>)) -> Option<&mut V> {
         self.is_used = true;
         match self.entries.get_mut(key)? {
             Slotted::Loading { .. } => None,

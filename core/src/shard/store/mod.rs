@@ -26,7 +26,7 @@ use crate::{
     channel_info::kind,
     effect::{Effect, ReadId},
     envelope::{Epoch, SendTask},
-    id::{ChannelId, Name, SlotId},
+    id::{ChannelId, ChannelRef, Name, SlotId},
     map::Map,
     message::SharedMessage,
     row::{Read, Rows},
@@ -217,6 +217,11 @@ impl Store {
     /// A channel if it is in memory.
     pub(crate) fn loaded_channel(&mut self, id: &ChannelId) -> Option<&mut Channel> {
         self.channels.get(id)
+    }
+
+    /// A user's own channel if it is in memory.
+    pub(crate) fn loaded_personal(&mut self, uid: &str) -> Option<&mut Channel> {
+        self.channels.get(&ChannelRef { id: uid, kind: kind::PERSON })
     }
 
     /// A stream if it is in memory.
