@@ -8,12 +8,15 @@
 //! journals that are no longer needed, and a lane must not wait for that.
 
 use std::{
+    path::Path,
     sync::atomic::{AtomicU64, Ordering},
     thread::{Builder, JoinHandle},
     time::Duration,
 };
 
 use fjall::{AbstractTree as _, Keyspace};
+
+use crate::journal::Trash;
 
 /// A keyspace and the size at which its memtable is sealed.
 #[derive(Clone)]
@@ -35,6 +38,9 @@ const REST_SIZE_MIN: u64 = 1 << 20;
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 /// fjall holds commits back at four sealed memtables.
 const SEALED_COUNT_MAX: usize = 2;
+/// For each byte that is written so many of a deleted journal go, and at rest so many each [`SETTLE_TIME`].
+const CUT_PER_WRITTEN: u64 = 3;
+const CUT_SIZE_AT_REST: u64 = 4 << 20;
 
 /// The janitor of one database. Ends when dropped.
 pub(crate) struct Janitor {
@@ -49,18 +55,20 @@ struct Room {
     /// By keyspace: what had been written in all when it was sealed last.
     sealed_at: Vec<u64>,
     written: u64,
+    trash: Trash,
     failed: bool,
 }
 
 impl Janitor {
     pub(crate) fn start(
         name: &str,
+        database: &Path,
         keyspaces: Vec<Watched>,
         rest: Duration,
     ) -> std::io::Result<Self> {
-        let (pokes, inbox) = flume::unbounded();
-        let mut room =
-            Room { sealed_at: vec![0; keyspaces.len()], keyspaces, written: 0, failed: false };
+        let (pokes, inbox) = flume::unbounded::<u64>();
+        let (sealed_at, trash) = (vec![0; keyspaces.len()], Trash::new(database));
+        let mut room = Room { keyspaces, sealed_at, written: 0, trash, failed: false };
         let thread = Builder::new().name(format!("{name}-janitor")).spawn(move || {
             // After a start everything is in tables.
             let mut pause = None;
@@ -71,12 +79,18 @@ impl Janitor {
                 };
                 match next {
                     Ok(size) => {
-                        room.written += size + inbox.drain().sum::<u64>();
+                        let size = size + inbox.drain().sum::<u64>();
+                        room.written += size;
                         room.clean();
+                        room.trash.cut(size.saturating_mul(CUT_PER_WRITTEN));
                         pause = Some(rest);
                     }
                     Err(flume::RecvTimeoutError::Timeout) => {
-                        pause = room.rest().then_some(SETTLE_TIME);
+                        let goes_on = room.rest() || room.trash.cut(CUT_SIZE_AT_REST);
+                        if !goes_on {
+                            room.trash.let_go();
+                        }
+                        pause = goes_on.then_some(SETTLE_TIME);
                     }
                     Err(flume::RecvTimeoutError::Disconnected) => break,
                 }
@@ -98,22 +112,30 @@ impl Janitor {
 }
 
 impl Room {
-    /// Seals what has grown too large.
+    /// Seals what has grown too large. Each flush takes a thread, and several at once would leave a shard on the same core
+    /// little of it: while one is under way others wait, until they are larger by a quarter.
     fn clean(&mut self) {
+        let mut is_flushing = self.is_flushing();
         for place in 0..self.keyspaces.len() {
+            let is_over = |size, max: u64| size > if is_flushing { max + max / 4 } else { max };
             if let Some((size, pinned, watched)) = self.look(place)
-                && (size > watched.memtable_size_max || pinned > JOURNAL_SIZE_MAX)
+                && (is_over(size, watched.memtable_size_max) || is_over(pinned, JOURNAL_SIZE_MAX))
                 && watched.keyspace.sealed_memtable_count() < SEALED_COUNT_MAX
             {
                 self.seal(place);
+                is_flushing = true;
             }
         }
+    }
+
+    fn is_flushing(&self) -> bool {
+        self.keyspaces.iter().any(|watched| watched.keyspace.sealed_memtable_count() > 0)
     }
 
     /// Nobody writes any more: seals the largest memtable of those that pin much. `false`: none does. One after the other,
     /// because fjall keeps what it has written to a table until it has written later ones.
     fn rest(&mut self) -> bool {
-        if self.keyspaces.iter().any(|watched| watched.keyspace.sealed_memtable_count() > 0) {
+        if self.is_flushing() {
             return true;
         }
         let mut largest = None;
@@ -144,6 +166,8 @@ impl Room {
         else {
             return;
         };
+        // A journal is deleted when the last of its rows is flushed.
+        self.trash.hold();
         match watched.keyspace.rotate_memtable() {
             Ok(_) => *sealed_at = self.written,
             // A poisoned database; the lane finds out with its next commit.
@@ -185,7 +209,7 @@ mod tests {
         let watched =
             all.map(|keyspace| Watched { keyspace: keyspace.clone(), memtable_size_max: 64 << 20 });
         let rest = Duration::from_millis(50);
-        let janitor = Janitor::start("test", watched.to_vec(), rest).unwrap();
+        let janitor = Janitor::start("test", dir.path(), watched.to_vec(), rest).unwrap();
         let end = Instant::now() + Duration::from_secs(20);
         // The second time there are tables already, and nothing else has fjall look through its versions.
         for _ in 0..2 {

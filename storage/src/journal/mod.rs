@@ -11,6 +11,7 @@
 mod batch;
 mod check;
 pub(crate) mod replay;
+mod trash;
 
 use std::{
     fs::{self, File},
@@ -18,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub(crate) use check::check;
+pub(crate) use self::{check::check, trash::Trash};
 
 /// Which batches may be missing after a power cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

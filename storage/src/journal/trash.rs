@@ -1,0 +1,88 @@
+//! Journals that fjall has deleted give their room back piece by piece.
+//!
+//! A file system that is mounted with `discard` tells the disk of all that a file has held, and writes of the log wait
+//! behind that: tens of milliseconds for a journal. It does so when the file is closed, so journals are kept open here.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+/// Whatever fails here costs time only: a file that is closed goes at once.
+pub(crate) struct Trash {
+    database: PathBuf,
+    held: BTreeMap<PathBuf, File>,
+}
+
+impl Trash {
+    pub(crate) fn new(database: &Path) -> Self {
+        Self { database: database.to_owned(), held: BTreeMap::new() }
+    }
+
+    /// Holds the journals that there are now, and lets go of those that have another name meanwhile.
+    pub(crate) fn hold(&mut self) {
+        let journals = super::journals_in(&self.database).unwrap_or_default();
+        self.held.retain(|path, file| journals.contains(path) || size_if_deleted(file).is_some());
+        for path in journals {
+            if !self.held.contains_key(&path)
+                && let Ok(file) = File::options().write(true).open(&path)
+            {
+                self.held.insert(path, file);
+            }
+        }
+    }
+
+    /// Cuts so many bytes off a deleted journal. Whether there was one.
+    pub(crate) fn cut(&mut self, size: u64) -> bool {
+        let deleted = |(path, file)| Some((path, file, size_if_deleted(file)?));
+        let Some((path, file, whole)) = self.held.iter().find_map(deleted) else { return false };
+        if whole <= size || file.set_len(whole - size).is_err() {
+            self.held.remove(&path.clone());
+        }
+        true
+    }
+
+    /// Nobody will cut for a while.
+    pub(crate) fn let_go(&mut self) {
+        self.held.clear();
+    }
+}
+
+/// `None`: it has a name.
+fn size_if_deleted(file: &File) -> Option<u64> {
+    file.metadata().ok().filter(|found| found.nlink() == 0).map(|found| found.len())
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn only_what_has_no_name_any_more_is_cut() {
+        let dir = tempfile::tempdir().unwrap();
+        let [deleted, linked, current, backup] =
+            ["1.jnl", "2.jnl", "3.jnl", "backup"].map(|name| dir.path().join(name));
+        for path in [&deleted, &linked, &current] {
+            fs::write(path, [7; 100]).unwrap();
+        }
+        let mut trash = Trash::new(dir.path());
+        trash.hold();
+        assert!(!trash.cut(40));
+
+        let seen = File::open(&deleted).unwrap();
+        fs::hard_link(&linked, &backup).unwrap();
+        [&deleted, &linked].into_iter().for_each(|path| fs::remove_file(path).unwrap());
+        trash.hold();
+        assert_eq!(trash.held.keys().collect::<Vec<_>>(), [&deleted, &current]);
+        let cuts = [(); 4].map(|()| (trash.cut(40), seen.metadata().unwrap().len()));
+        assert_eq!(cuts, [(true, 60), (true, 20), (true, 20), (false, 20)]);
+        assert_eq!(trash.held.keys().collect::<Vec<_>>(), [&current]);
+        assert_eq!([backup, current].map(|path| fs::read(path).unwrap()), [[7; 100]; 2]);
+    }
+}
