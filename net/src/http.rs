@@ -1,10 +1,11 @@
-//! HTTP/1.1 for the API, on the shard's own thread: hyper over monoio's readiness interface.
+//! HTTP/1.1 for the API, on the shard's own thread: hyper over monoio's sockets.
 //!
 //! An [`HttpService`] has a request when its head is there, and asks for the body once it has judged
 //! that; the answer leaves whole. Requests of one connection are answered in order (pipelining works).
 
 mod body;
 mod farewell;
+mod socket;
 
 use std::{
     cell::Cell,
@@ -24,9 +25,10 @@ use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
 use hyper::{body::Incoming, server::conn::http1, service::Service};
 use monoio::net::TcpStream;
-use monoio_compat::hyper::{MonoioIo, MonoioTimer};
+use monoio_compat::hyper::MonoioTimer;
 
 pub use self::body::HttpBody;
+use self::socket::Socket;
 use crate::{
     admission::{Admission, Permit},
     handle::{Handle, Hold},
@@ -136,10 +138,6 @@ impl<S: HttpService> Accept for Server<S> {
         // A socket without it works too.
         let _ = stream.set_nodelay(true);
         sys::end_stalled(stream.as_raw_fd(), self.settings.stall_ms);
-        let Ok(stream) = stream.try_into_poll_io() else {
-            counters.accept_errors.add(1);
-            return;
-        };
         counters.http_accepted.add(1);
         counters.http_open.add(1);
         let exchange = Exchange {
@@ -149,7 +147,7 @@ impl<S: HttpService> Accept for Server<S> {
             body_size: Rc::clone(&self.body_size),
             peer,
         };
-        let mut connection = self.builder.serve_connection(MonoioIo::new(stream), exchange);
+        let mut connection = self.builder.serve_connection(Socket::new(stream), exchange);
         let open = Open { handle: handle.clone(), _permit: permit };
         let drain_begun = handle.drain_begun();
         rt::spawn(async move {
@@ -169,7 +167,7 @@ impl<S: HttpService> Accept for Server<S> {
                 tracing::debug!(%error, %peer, "HTTP connection ended");
             }
             if !ended.is_err_and(|error| error.is_timeout()) {
-                farewell::hear_out(connection.into_parts().io.inner()).await;
+                farewell::hear_out(connection.into_parts().io).await;
             }
             drop(open);
         });

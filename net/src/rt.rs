@@ -6,8 +6,8 @@
 //!   ([`crate::driver`]).
 //! - Timers and foreign wakers are served only when the run queue is empty. So the driver lets it
 //!   run empty every few turns, however busy it is.
-//! - A dropped read loses bytes and a dropped accept leaks a descriptor. So neither is ever
-//!   dropped: each is awaited by a task of its own, and ends when its socket is shut down.
+//! - A dropped read loses bytes and a dropped accept leaks a descriptor. So each is awaited by a task
+//!   of its own, and ends when its socket is shut down. Only HTTP drops a read, with its connection.
 
 use std::{
     cell::UnsafeCell,

@@ -6,9 +6,11 @@
 )]
 
 use std::{
-    io,
+    io::{self, IoSlice},
     os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd},
 };
+
+use socket2::SockRef;
 
 fn check(result: libc::c_int) -> io::Result<libc::c_int> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
@@ -71,6 +73,13 @@ pub(crate) fn send(socket: &impl AsRawFd, bytes: &[u8]) -> io::Result<usize> {
     // SAFETY: the kernel reads these bytes only.
     let size = unsafe { libc::send(socket.as_raw_fd(), bytes.as_ptr().cast(), bytes.len(), flags) };
     usize::try_from(size).map_err(|_| io::Error::last_os_error())
+}
+
+/// The same of several pieces.
+pub(crate) fn send_parts(socket: &impl AsRawFd, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+    // SAFETY: the descriptor is open as long as the borrow lives.
+    let socket = unsafe { BorrowedFd::borrow_raw(socket.as_raw_fd()) };
+    SockRef::from(&socket).send_vectored_with_flags(parts, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
 }
 
 /// A second descriptor of a socket.

@@ -94,6 +94,21 @@ fn a_body_may_come_in_pieces() {
     }
 }
 
+/// Around the sizes of reads and of copied sends, and more than the kernel keeps for both sides.
+#[test]
+fn bodies_and_answers_of_all_sizes_arrive_as_they_were_sent() {
+    for node in nodes() {
+        let mut stream = connect(node.http);
+        for size in [1, 4_000, 4_096, 16_300, 16_384, 16_385, 300_000, 24 << 20, 1] {
+            let mut body: String = (0..size / 8 + 1).map(|n| format!("{n:8}")).collect();
+            body.truncate(size);
+            let head =
+                format!("POST /mirror HTTP/1.1\r\nhost: t\r\ncontent-length: {size}\r\n\r\n");
+            assert!(ask(&mut stream, &(head + &body)).1 == body, "{size} bytes");
+        }
+    }
+}
+
 #[test]
 fn too_large_a_body_is_refused_before_it_is_read() {
     for driver in drivers() {
@@ -285,6 +300,28 @@ fn slow_headers_and_slow_bodies_run_out_of_time() {
         assert_eq!(ask(&mut body, request).0, "http/1.1 408 request timeout");
         assert!(is_closed(&mut body));
         node.wait_for(0, |counters| counters.http_open.get());
+    }
+}
+
+#[test]
+fn a_connection_that_stays_silent_is_closed_though_a_read_waits() {
+    for driver in drivers() {
+        let mut plan = Plan::new(driver, 1);
+        plan.http.idle_ms = 100;
+        let node = plan.start(|_| echo);
+        let mut stream = connect(node.http);
+        assert!(is_closed(&mut stream));
+        // The kernel lists a socket that no process has with inode 0.
+        let ends =
+            [node.http, stream.local_addr().unwrap()].map(|end| format!(":{:04X}", end.port()));
+        let is_held = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [_, local, remote, _, _, _, _, _, _, inode, ..] => {
+                local.ends_with(&ends[0]) && remote.ends_with(&ends[1]) && inode != "0"
+            }
+            _ => false,
+        };
+        let sockets = || std::fs::read_to_string("/proc/net/tcp").unwrap();
+        common::wait_until(|| !sockets().lines().any(is_held), || "the socket stays open".into());
     }
 }
 

@@ -159,6 +159,9 @@ impl HttpService for Service {
             if request.path == "/slow" {
                 monoio::time::sleep(Duration::from_millis(300)).await;
             }
+            if request.path == "/mirror" {
+                return HttpResponse { body, ..HttpResponse::default() };
+            }
             if request.path == "/large" {
                 return HttpResponse {
                     body: vec![b'x'; 64 << 20].into(),
