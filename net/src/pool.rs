@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, task::Waker};
 
 /// Buffers that are kept. A moment in which all clients send leaves no more memory behind.
-const KEPT_COUNT_MAX: usize = 64;
+pub(crate) const KEPT_COUNT_MAX: usize = 64;
 
 /// Buffers of one size.
 pub(crate) struct BufferPool {

@@ -19,13 +19,14 @@ use mio::{Events, Interest, Token, unix::SourceFd};
 use self::pace::{Beat, Pace};
 use crate::{
     handle::Handle,
+    pool,
     rt::{self, EventStream, ReadHalf},
     sys,
 };
 
-/// Connections that one system call names. Each takes a buffer at once: more would cost memory when all clients send together,
-/// fewer would cost the shard more rounds.
-const EVENT_COUNT: usize = 384;
+/// Connections that one system call names. Each takes a buffer at once, and the pool keeps so many: they are still in the
+/// processor's cache, and clients that all send together cost no memory.
+const EVENT_COUNT: usize = pool::KEPT_COUNT_MAX;
 /// The runtime's clock rounds it up to nearly two, so bytes wait for about one.
 const PAUSE: Duration = Duration::from_millis(1);
 
@@ -125,14 +126,14 @@ impl Readiness {
         }
     }
 
-    /// Has the connections read to which something has come. Whether there were any.
+    /// Has the connections read to which something has come, and tells how many they are.
     fn look(
         &self,
         events: &mut Events,
         pace: &mut Pace,
         handle: &Handle,
         start: StartReader,
-    ) -> bool {
+    ) -> usize {
         let now_ms = handle.now().mono_ms;
         // It waits for nothing, so no signal interrupts it.
         let _ = self.epoll.borrow_mut().poll(events, Some(Duration::ZERO));
@@ -149,7 +150,7 @@ impl Readiness {
                 None => place.is_ready = true,
             }
         }
-        !events.is_empty()
+        events.iter().count()
     }
 }
 
@@ -169,7 +170,10 @@ async fn look_again_and_again(handle: Handle, epoll: EventStream, start: StartRe
     let Some(readiness) = &handle.0.readiness else { return };
     let (mut events, mut pace) = (Events::with_capacity(EVENT_COUNT), Pace::default());
     while epoll.readable().await.is_ok() {
-        while readiness.look(&mut events, &mut pace, &handle, start) && pace.may_pause() {
+        // After a full look more are waiting, and have nothing to gain by a pause.
+        while (1..EVENT_COUNT).contains(&readiness.look(&mut events, &mut pace, &handle, start))
+            && pace.may_pause()
+        {
             handle.0.counters.pauses.add(1);
             monoio::time::sleep(PAUSE).await;
         }
