@@ -14,7 +14,7 @@ use jindou::{admin, config, daemon, import, log, node, welcome, zone};
 
 /// Decision 0012.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: jindou::memory::Allocator = jindou::memory::Allocator;
 
 fn main() -> ExitCode {
     // Of a huge page that is touched once, all counts as used: 150 MB of a node that has just begun.

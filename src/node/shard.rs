@@ -189,6 +189,7 @@ async fn run_to_end(
     parts.datasource.listen(&handle, id.0.into());
     parts.jwts.iter().for_each(|jwts| jwts.listen(&handle, id.0.into()));
     let driver = Driver::new(context, rules, executor)?;
+    let _keeping = memory::keep_freed();
     keep_time(&handle, &groups, fail.clone());
     let opening = async {
         serve(&handle, id, &parts, (&control, &host), fail)?;

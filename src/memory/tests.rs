@@ -1,0 +1,148 @@
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::thread;
+
+use proptest::{collection::vec, prelude::*, sample::Index};
+
+use super::*;
+
+/// A block of which every byte is known.
+struct Block {
+    at: *mut u8,
+    layout: Layout,
+    byte: u8,
+}
+
+// SAFETY: it is the only one that has the block.
+unsafe impl Send for Block {}
+
+impl Block {
+    fn new(layout: Layout, is_zeroed: bool, byte: u8) -> Self {
+        // SAFETY: no layout here is empty.
+        let at = unsafe {
+            if is_zeroed { Allocator.alloc_zeroed(layout) } else { Allocator.alloc(layout) }
+        };
+        let mut block = Self { at, layout, byte: 0 };
+        block.check(if is_zeroed { layout.size() } else { 0 });
+        block.fill(byte);
+        block
+    }
+
+    fn of_size(size: usize) -> Self {
+        Self::new(Layout::from_size_align(size, 1).unwrap(), false, 1)
+    }
+
+    fn resize(&mut self, size: usize) {
+        let kept = size.min(self.layout.size());
+        // SAFETY: it has had the block with this layout.
+        self.at = unsafe { Allocator.realloc(self.at, self.layout, size) };
+        self.layout = Layout::from_size_align(size, self.layout.align()).unwrap();
+        self.check(kept);
+        self.fill(self.byte);
+    }
+
+    fn fill(&mut self, byte: u8) {
+        self.byte = byte;
+        // SAFETY: `check` has seen the room.
+        unsafe { self.at.write_bytes(byte, self.layout.size()) };
+    }
+
+    /// So many bytes are written.
+    fn check(&self, size: usize) {
+        assert_eq!(self.at.addr() % self.layout.align(), 0);
+        // SAFETY: the block is mimalloc's, and those bytes were written.
+        let (room, bytes) = unsafe {
+            let room = libmimalloc_sys::mi_usable_size(self.at.cast());
+            (room, std::slice::from_raw_parts(self.at, size))
+        };
+        assert!(room >= Class::of(self.layout).map_or(self.layout.size(), Class::size));
+        assert!(bytes == vec![self.byte; size], "another one has written into it");
+    }
+}
+
+impl Drop for Block {
+    fn drop(&mut self) {
+        if !thread::panicking() {
+            self.check(self.layout.size());
+        }
+        // SAFETY: it has had the block with this layout.
+        unsafe { Allocator.dealloc(self.at, self.layout) };
+    }
+}
+
+/// Frees what this thread keeps of such blocks, and tells how many they were.
+fn take_kept(size: usize) -> usize {
+    let class = Class::of(Layout::from_size_align(size, 1).unwrap()).unwrap();
+    let kept = std::iter::from_fn(|| Stack::of(class, Stack::pop));
+    // SAFETY: the blocks were the stack's alone.
+    kept.map(|block| unsafe { libmimalloc_sys::mi_free(block.as_ptr().cast()) }).count()
+}
+
+#[test]
+fn the_block_that_was_freed_last_comes_first_whoever_had_allocated_it() {
+    let _keeping = keep_freed();
+    let (own, foreign) =
+        (Block::of_size(150), thread::spawn(|| Block::of_size(160)).join().unwrap());
+    let places = [foreign.at, own.at];
+    drop((own, foreign));
+    let again = [Block::of_size(145), Block::of_size(160)];
+    assert_eq!(again.each_ref().map(|block| block.at), places);
+}
+
+#[test]
+fn a_thread_keeps_a_bounded_amount_and_only_while_it_wants_to() {
+    let free = |count| drop((0..count).map(|_| Block::of_size(256)).collect::<Vec<_>>());
+    free(3);
+    assert_eq!(take_kept(256), 0);
+    let keeping = keep_freed();
+    free(3);
+    give_back();
+    assert_eq!(take_kept(256), 0);
+    free(2_000);
+    assert_eq!(take_kept(256), STACK_SIZE_MAX / 256);
+    free(3);
+    drop(keeping);
+    free(3);
+    assert_eq!(take_kept(256), 0);
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Allocate { size: usize, align: usize, is_zeroed: bool },
+    Resize(Index, usize),
+    Free(Index),
+    GiveBack,
+}
+
+fn any_step() -> impl Strategy<Value = Step> {
+    let size = || prop_oneof![4 => 1..200_usize, 2 => 480..540_usize, 1 => 1..20_000_usize];
+    let allocate = (size(), 0..7_u32, any::<bool>()).prop_map(|(size, bits, is_zeroed)| {
+        Step::Allocate { size, align: 1_usize << bits, is_zeroed }
+    });
+    prop_oneof![
+        20 => allocate,
+        10 => (any::<Index>(), size()).prop_map(|(which, size)| Step::Resize(which, size)),
+        15 => any::<Index>().prop_map(Step::Free),
+        1 => Just(Step::GiveBack),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn blocks_fit_their_layouts_and_keep_their_bytes(steps in vec(any_step(), 1..250)) {
+        let _keeping = keep_freed();
+        let mut blocks = vec![Block::of_size(1)];
+        for (byte, step) in (2..).zip(steps) {
+            match step {
+                Step::Allocate { size, align, is_zeroed } => {
+                    let layout = Layout::from_size_align(size, align).unwrap();
+                    blocks.push(Block::new(layout, is_zeroed, byte));
+                }
+                Step::Resize(which, size) => which.get_mut(&mut blocks).resize(size),
+                Step::Free(which) if blocks.len() > 1 => drop(blocks.swap_remove(which.index(blocks.len()))),
+                Step::Free(_) => {}
+                Step::GiveBack => give_back(),
+            }
+        }
+    }
+}
