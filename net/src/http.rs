@@ -147,7 +147,8 @@ impl<S: HttpService> Accept for Server<S> {
             body_size: Rc::clone(&self.body_size),
             peer,
         };
-        let mut connection = self.builder.serve_connection(Socket::new(stream), exchange);
+        let mut connection =
+            self.builder.serve_connection(Socket::new(stream, handle.clone()), exchange);
         let open = Open { handle: handle.clone(), _permit: permit };
         let drain_begun = handle.drain_begun();
         rt::spawn(async move {
@@ -229,7 +230,7 @@ impl<S: HttpService> Service<Request<Incoming>> for Exchange<S> {
     }
 }
 
-/// A body of one piece. Holds the drain until it is on its way.
+/// A body of one piece. Holds the drain until the socket does.
 struct Whole {
     bytes: Bytes,
     _hold: Hold,

@@ -338,6 +338,24 @@ fn a_request_under_way_is_answered_in_a_drain() {
     }
 }
 
+#[test]
+fn a_drain_waits_for_an_answer_that_is_on_its_way() {
+    for mut node in nodes() {
+        let (mut stream, mut other) = (connect(node.http), connect(node.http));
+        // More than the kernel keeps for both sides.
+        stream.write_all(b"GET /large HTTP/1.1\r\nhost: t\r\n\r\n").unwrap();
+        node.wait_for(1, |counters| counters.http_requests.get());
+        node.wait_for(2, |counters| counters.http_open.get());
+        let shards = node.shards.take().unwrap();
+        shards.stop().drain();
+        assert!(is_closed(&mut other), "the drain has begun");
+        // A slow reader: a drain that sees nothing under way ends after a fifth of this.
+        std::thread::sleep(Duration::from_millis(500));
+        assert_eq!(answer(&mut stream).1.len(), 64 << 20);
+        shards.wait().unwrap();
+    }
+}
+
 /// A client that keeps its connection for its next request looks for another node at once.
 #[test]
 fn connections_without_a_request_are_closed_in_a_drain() {

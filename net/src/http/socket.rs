@@ -13,6 +13,7 @@ use monoio::{buf::IoBuf as _, net::TcpStream};
 use super::LocalBoxFuture;
 use crate::{
     conn::is_passing,
+    handle::{Handle, Hold},
     rt::{self, ReadHalf, WriteHalf},
     sys,
 };
@@ -29,6 +30,9 @@ pub(super) struct Socket {
     /// What the last read has brought, and how much of it is taken.
     input: Vec<u8>,
     taken: usize,
+    handle: Handle,
+    /// From a write until all is flushed: a drain waits for an answer that is on its way.
+    sending: Option<Hold>,
 }
 
 /// A half of the connection, or the operation that has it.
@@ -52,9 +56,10 @@ impl<Half, T> Side<Half, T> {
 }
 
 impl Socket {
-    pub(super) fn new(stream: TcpStream) -> Self {
+    pub(super) fn new(stream: TcpStream, handle: Handle) -> Self {
         let (read, write) = rt::split(stream);
-        Self { reader: Side::new(read), writer: Side::new(write), input: Vec::new(), taken: 0 }
+        let (reader, writer) = (Side::new(read), Side::new(write));
+        Self { reader, writer, input: Vec::new(), taken: 0, handle, sending: None }
     }
 
     /// Takes at most so many bytes of what comes; none at the end.
@@ -141,6 +146,7 @@ impl Write for Socket {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.sending = Some(self.handle.hold());
         ready!(self.writer.poll(context))?;
         let size: usize = parts.iter().map(|part| part.len()).sum();
         if let Some(half) = self.writer.half.as_ref().filter(|_| size > COPY_SIZE_MAX) {
@@ -161,11 +167,13 @@ impl Write for Socket {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writer.poll(context).map_ok(drop)
+        let outcome = ready!(self.writer.poll(context));
+        self.sending = None;
+        Poll::Ready(outcome.map(drop))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.writer.poll(context))?;
+        ready!(self.as_mut().poll_flush(context))?;
         // That sends FIN.
         self.writer.half = None;
         Poll::Ready(Ok(()))
