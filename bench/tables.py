@@ -41,7 +41,7 @@ def about(data: Data) -> str:
     versions = ", ".join(f"{name} ({server['version']})" for name, server in data["servers"].items())
     # Files that were written before do not say it.
     source = f", the source at {data['source']}" if "source" in data else ""
-    others = statistics.median(run["others_cores"] for run in data["runs"])
+    others = statistics.median(run["others_cores"] for run in data["runs"] if "others_cores" in run)
     how = "One round" if rounds == 1 else f"Medians of {rounds} rounds, with their range in brackets"
     return (
         f"{data['date']}: {machine['processors']} processors ({machine['model']}), {machine['memory_gb']} GB, Linux "

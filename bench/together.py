@@ -17,8 +17,9 @@ import turns
 
 def measure(programs: list[str], load: turns.Load) -> list[float]:
     """CPU time of each program for an operation, µs. The first one's `bench` puts the load on all."""
-    starts = [turns.prepare(turns.Server([program], "im"), load) for program in programs]
-    with contextlib.ExitStack() as servers, ThreadPoolExecutor(len(starts)) as threads:
+    # Each looks for free ports when those before it have theirs.
+    starts = (turns.prepare(turns.Server([program], "im"), load) for program in programs)
+    with contextlib.ExitStack() as servers, ThreadPoolExecutor(len(programs)) as threads:
         serving = [(start, servers.enter_context(turns.serving(start))) for start in starts]
         runs = [threads.submit(turns.put_on, programs[0], start, pids, load.words) for start, pids in serving]
         figures = [run.result() for run in runs]

@@ -199,6 +199,10 @@ def is_healthy(answers: str) -> bool:
         return False
 
 
+class NotServing(SystemExit):
+    """A server has not come up."""
+
+
 @contextmanager
 def serving(start: Start) -> Iterator[list[int]]:
     """A server on empty directories; the processes of its nodes."""
@@ -214,11 +218,11 @@ def serving(start: Start) -> Iterator[list[int]]:
             while not all(is_healthy(node.answers) for node in start.nodes):
                 if has_one_ended(processes) or time.monotonic() > until:
                     told = pathlib.Path(log.name).read_text(errors="replace")[-2000:]
-                    sys.exit(f"{program} does not serve:\n{told}")
+                    raise NotServing(f"{program} does not serve:\n{told}")
                 time.sleep(0.1)
             time.sleep(SETTLE_TIME * len(start.nodes))
             if has_one_ended(processes):
-                sys.exit(f"{program} has ended")
+                raise NotServing(f"{program} has ended")
             yield [process.pid for process in processes]
         finally:
             for process in processes:
@@ -251,10 +255,17 @@ def read(report: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def measure(bench: str, server: Server, load: Load) -> dict[str, Any]:
+def measure(bench: str, server: Server, load: Load, is_peer: bool) -> dict[str, Any]:
+    """A peer that does not come up loses its round, and the table says so."""
     start = prepare(server, load)
-    with serving(start) as pids:
-        return put_on(bench, start, pids, load.words)
+    try:
+        with serving(start) as pids:
+            return put_on(bench, start, pids, load.words)
+    except NotServing as error:
+        if not is_peer:
+            raise
+        print(error, file=sys.stderr)
+        return {"failures": ["in a round it did not come up"]}
 
 
 def put_on(bench: str, start: Start, pids: list[int], load: str) -> dict[str, Any]:
@@ -336,10 +347,10 @@ def measure_all(options: argparse.Namespace) -> dict[str, Any]:
         data["runs"] = [run for run in before["runs"] if run["load"] not in loads]
     for name, load in loads.items():
         for number in range(1, options.rounds + 1):
-            for who, server in servers.items():
+            for place, (who, server) in enumerate(servers.items()):
                 if server.kind != "im" and name not in FANOUT:
                     continue
-                run = {"load": name, "round": number, "server": who, **measure(bench, server, load)}
+                run = {"load": name, "round": number, "server": who, **measure(bench, server, load, place > 0)}
                 print(json.dumps(run, ensure_ascii=False), file=sys.stderr, flush=True)
                 data["runs"].append(run)
                 # A run of hours that is broken off keeps what it has.
