@@ -108,6 +108,12 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: the caller gives the block up, and has had it with this layout.
         unsafe {
+            // mimalloc forgives a wrong layout and a stack does not: tests end where a dependency gives one.
+            if cfg!(debug_assertions)
+                && libmimalloc_sys::mi_usable_size(block.cast()) < layout.size()
+            {
+                std::process::abort();
+            }
             let push = |stack: &Stack| stack.push(NonNull::new(block)?);
             if Class::of(layout).and_then(|class| Stack::of(class, push)).is_none() {
                 MiMalloc.dealloc(block, layout);
@@ -149,27 +155,29 @@ unsafe impl GlobalAlloc for Allocator {
 #[must_use]
 pub struct Keeping(PhantomData<*const ()>);
 
-/// For a thread that allocates and frees much, and calls [`give_back`] now and then.
+/// For a thread that allocates and frees much, and calls [`give_back`] now and then. A thread has one at a time.
 pub fn keep_freed() -> Keeping {
-    empty_stacks(|class, _| STACK_SIZE_MAX / class.size());
+    empty_stacks();
+    for_each_stack(|class, stack| stack.room.set(STACK_SIZE_MAX / class.size()));
     Keeping(PhantomData)
 }
 
 impl Drop for Keeping {
     fn drop(&mut self) {
-        empty_stacks(|_, _| 0);
+        empty_stacks();
+        for_each_stack(|_, stack| stack.room.set(0));
     }
 }
 
-/// `room` is told what a stack had, and says what it is to have.
-fn empty_stacks(room: impl Fn(Class, usize) -> usize) {
-    STACKS.with(|stacks| {
-        for (class, stack) in (0..).map(Class).zip(stacks) {
-            while let Some(block) = stack.pop() {
-                // SAFETY: the block is mimalloc's, and was the stack's alone.
-                unsafe { libmimalloc_sys::mi_free(block.as_ptr().cast()) };
-            }
-            stack.room.set(room(class, stack.room.get()));
+fn for_each_stack(work: impl Fn(Class, &Stack)) {
+    STACKS.with(|stacks| (0..).zip(stacks).for_each(|(class, stack)| work(Class(class), stack)));
+}
+
+fn empty_stacks() {
+    for_each_stack(|_, stack| {
+        while let Some(block) = stack.pop() {
+            // SAFETY: the block is mimalloc's, and was the stack's alone.
+            unsafe { libmimalloc_sys::mi_free(block.as_ptr().cast()) };
         }
     });
 }
@@ -177,7 +185,7 @@ fn empty_stacks(room: impl Fn(Class, usize) -> usize) {
 /// Gives back what this thread has freed, and what others have freed of what it had allocated: the
 /// allocator notices the latter when the thread allocates again, which one without work does not.
 pub fn give_back() {
-    empty_stacks(|_, room| room);
+    empty_stacks();
     // SAFETY: takes no pointers, and may be called by any thread at any time.
     unsafe { libmimalloc_sys::mi_collect(true) };
 }

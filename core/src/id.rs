@@ -269,7 +269,7 @@ impl ChannelId {
     }
 }
 
-/// Finds a [`ChannelId`] in a map without making one: it has the same hash.
+/// Finds a [`ChannelId`] in a map without making one: the same fields in the same order have the same hash.
 #[derive(Hash)]
 pub(crate) struct ChannelRef<'a> {
     pub(crate) id: &'a str,

@@ -199,6 +199,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn beside_a_flush_only_what_is_much_too_large_is_sealed() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::builder(dir.path()).worker_threads(2).open().unwrap();
+        let watched = [("a", 110_000), ("b", 110_000), ("c", 130_000)].map(|(name, size)| {
+            let keyspace = database.keyspace(name, KeyspaceCreateOptions::default).unwrap();
+            keyspace.insert([0], vec![0; size]).unwrap();
+            Watched { keyspace, memtable_size_max: 100_000 }
+        });
+        let (keyspaces, trash) = (watched.to_vec(), Trash::new(dir.path()));
+        let mut room = Room { keyspaces, sealed_at: vec![0; 3], written: 0, trash, failed: false };
+        let sealed =
+            || watched.each_ref().map(|one| one.keyspace.tree.active_memtable().size() == 0);
+        room.clean();
+        assert_eq!(sealed(), [true, false, true]);
+
+        let end = Instant::now() + Duration::from_secs(20);
+        while room.is_flushing() {
+            assert!(Instant::now() < end, "a flush does not end");
+            std::thread::yield_now();
+        }
+        room.clean();
+        assert_eq!(sealed(), [true; 3]);
+    }
+
+    #[test]
     fn what_pins_a_journal_is_sealed_at_rest_however_small() {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::builder(dir.path()).worker_threads(2).open().unwrap();

@@ -23,7 +23,7 @@ impl Shard {
             }
             self.ctx.is_overloaded = self.delivery.is_overloaded();
             let Some(task) = self.ctx.local.pop_front() else {
-                // They begin at the front again, which the processor has in its cache.
+                // Both are empty. Cleared, a ring begins at its front again, which the processor has in its cache.
                 self.ctx.acks.clear();
                 return self.ctx.local.clear();
             };

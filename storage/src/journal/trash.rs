@@ -1,4 +1,4 @@
-//! Journals that fjall has deleted give their room back piece by piece.
+//! Journals of the state that fjall has deleted give their room back piece by piece.
 //!
 //! A file system that is mounted with `discard` tells the disk of all that a file has held, and writes of the log wait
 //! behind that: tens of milliseconds for a journal. It does so when the file is closed, so journals are kept open here.
@@ -34,7 +34,7 @@ impl Trash {
         }
     }
 
-    /// Cuts so many bytes off a deleted journal. Whether there was one.
+    /// Cuts so many bytes off a deleted journal, or closes one that has no more. `false`: none is deleted.
     pub(crate) fn cut(&mut self, size: u64) -> bool {
         let deleted = |(path, file)| Some((path, file, size_if_deleted(file)?));
         let Some((path, file, whole)) = self.held.iter().find_map(deleted) else { return false };

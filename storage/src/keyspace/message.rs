@@ -40,6 +40,7 @@ pub(crate) fn key(slot: SlotId, channel: &ChannelId, seq: u64) -> Result<Vec<u8>
     Ok(channel_prefix(NAME, slot, channel)?.u64(seq).done())
 }
 
+/// Slot, kind, length, id and seq.
 pub(crate) fn key_size(channel: &ChannelId) -> usize {
     channel.id.len() + 13
 }
@@ -62,15 +63,15 @@ pub(crate) fn seq_of(key: &[u8]) -> Result<u64, StorageError> {
     split_key(key).map(|(_, seq)| seq).ok_or_else(|| StorageError::corrupt(NAME, "key"))
 }
 
-/// Room for the value of a message.
-pub(crate) fn size_max(message: &Message) -> usize {
+/// Room for the value of a message: 23 bytes of numbers, four lengths of at most five, and the texts.
+pub(crate) fn room_for(message: &Message) -> usize {
     let Message { from, client_msg_no, topic, stream_no, payload, .. } = message;
     let texts: [&str; _] = [from, client_msg_no, topic, stream_no];
     43 + texts.iter().map(|text| text.len()).sum::<usize>() + payload.len()
 }
 
 pub(crate) fn encode(message: &Message) -> Vec<u8> {
-    write(Writer::with_capacity(size_max(message)), message).done()
+    write(Writer::with_capacity(room_for(message)), message).done()
 }
 
 pub(crate) fn write(out: Writer, message: &Message) -> Writer {

@@ -76,7 +76,7 @@ impl Unchecked {
         self.sends.len() >= SENDS_MAX || self.keys.is_full()
     }
 
-    /// The channel of the last one, if it went from the same user to the same person.
+    /// The channel of the SEND before this one, if that went from the same user to the same person.
     fn last_channel(&self, uid: &Name, send: &Send<'_>) -> Option<ChannelId> {
         let Message { channel, from, .. } = &self.sends.last()?.message;
         let is_same = from == uid

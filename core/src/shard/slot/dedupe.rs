@@ -27,7 +27,7 @@ pub(crate) struct Dedupe {
     /// In one piece: they stay for minutes, and small ones would hold on to the memory around them.
     records: VecDeque<Record>,
     /// The entries that they came with. Records after the last are of the one that is being applied.
-    entries: VecDeque<Closed>,
+    entries: VecDeque<EntrySpan>,
     /// How many have fallen out: the number of the first record.
     first: u64,
     /// Records before this number may be known by the client number alone.
@@ -48,7 +48,7 @@ struct Record {
 
 /// An entry with sends: one row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Closed {
+struct EntrySpan {
     index: u64,
     time_ms: i64,
     /// The number of the record after its last.
@@ -135,7 +135,7 @@ impl Dedupe {
         for (index, records) in entries {
             records.iter().for_each(|record| this.insert(record.digest, (record.id, record.seq)));
             if let Some(DedupeRecord { time_ms, .. }) = records.first().copied() {
-                this.entries.push_back(Closed { index, time_ms, end: this.next() });
+                this.entries.push_back(EntrySpan { index, time_ms, end: this.next() });
             }
         }
         // Which of them have their content in the digest is not written down.
@@ -238,7 +238,7 @@ impl Dedupe {
             let stored = |&Record { digest, id, seq }| DedupeRecord { digest, id, seq, time_ms };
             let records = Some(self.records.range(written..).map(stored).collect());
             rows.push(Row::Dedupe { index, records });
-            self.entries.push_back(Closed { index, time_ms, end: self.next() });
+            self.entries.push_back(EntrySpan { index, time_ms, end: self.next() });
         }
         let count_max = usize::try_from(window.count_max).unwrap_or(usize::MAX);
         let oldest_ms = time_ms.saturating_sub_unsigned(window.ms);

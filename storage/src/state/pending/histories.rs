@@ -22,16 +22,16 @@ pub(super) struct Appended {
     /// The values of its messages.
     values: Vec<u8>,
     /// In the order of writing.
-    items: Vec<Item>,
+    items: Vec<NewRow>,
 }
 
-struct Item {
+struct NewRow {
     channel: ChannelId,
     seq: u64,
-    what: What,
+    kind: Kind,
 }
 
-enum What {
+enum Kind {
     /// A message, whose value stands here.
     Message(Range<usize>),
     SentBy(Name),
@@ -45,17 +45,17 @@ pub(super) fn messages_of(rows: &[Row]) -> impl Iterator<Item = &Message> {
 impl Appended {
     /// Those of the rows that are messages or sent seqs.
     pub(super) fn new(rows: &[Row]) -> Self {
-        let mut values = Writer::with_capacity(messages_of(rows).map(message::size_max).sum());
+        let mut values = Writer::with_capacity(messages_of(rows).map(message::room_for).sum());
         let mut items = Vec::with_capacity(rows.len());
         for row in rows {
             if let Row::Message(stored) = row {
                 let start = values.size();
                 values = message::write(values, stored);
-                let what = What::Message(start..values.size());
-                items.push(Item { channel: stored.channel.clone(), seq: stored.seq, what });
+                let kind = Kind::Message(start..values.size());
+                items.push(NewRow { channel: stored.channel.clone(), seq: stored.seq, kind });
             } else if let Row::Sent { channel, uid, seq } = row {
-                let what = What::SentBy(uid.clone());
-                items.push(Item { channel: channel.clone(), seq: *seq, what });
+                let kind = Kind::SentBy(uid.clone());
+                items.push(NewRow { channel: channel.clone(), seq: *seq, kind });
             }
         }
         Self { values: values.done(), items }
@@ -81,12 +81,12 @@ pub(super) struct Histories {
 struct History {
     /// How the channel's keys begin, in both tables.
     prefix: Vec<u8>,
-    messages: Vec<Place>,
+    messages: Vec<Gathered>,
     sent: Vec<(Name, u64)>,
 }
 
-/// Where the value of a message stands.
-struct Place {
+/// A message, and where its value stands.
+struct Gathered {
     seq: u64,
     entry: usize,
     value: Range<usize>,
@@ -103,18 +103,18 @@ impl Histories {
         let entry = self.values.len();
         self.values.push(values);
         for items in items.chunk_by(|a, b| a.channel == b.channel) {
-            let Some(Item { channel, .. }) = items.first() else { continue };
+            let Some(NewRow { channel, .. }) = items.first() else { continue };
             let history = self.channels.entry((slot, channel.clone())).or_default();
             if history.prefix.is_empty() {
                 history.prefix = message::prefix(slot, channel)?;
                 owners.insert(channel.id.clone());
             }
-            for Item { seq, what, .. } in items {
-                match what {
-                    What::Message(value) => {
-                        history.messages.push(Place { seq: *seq, entry, value: value.clone() });
+            for NewRow { seq, kind, .. } in items {
+                match kind {
+                    Kind::Message(value) => {
+                        history.messages.push(Gathered { seq: *seq, entry, value: value.clone() });
                     }
-                    What::SentBy(uid) => {
+                    Kind::SentBy(uid) => {
                         name_bytes(sent::NAME, uid)?;
                         history.sent.push((uid.clone(), *seq));
                     }
@@ -141,13 +141,13 @@ impl History {
     /// Messages that follow each other become runs.
     fn write_messages(&mut self, values: &[Vec<u8>], changes: &mut Vec<Change>) {
         keep_last(&mut self.messages, |a, b| a.seq.cmp(&b.seq));
-        let value_of = |place: &Place| {
-            values.get(place.entry).and_then(|all| all.get(place.value.clone())).unwrap_or_default()
+        let value_of = |Gathered { entry, value, .. }: &Gathered| {
+            values.get(*entry).and_then(|all| all.get(value.clone())).unwrap_or_default()
         };
         let mut rest = self.messages.iter();
         while let Some(first) = rest.as_slice().first() {
             let (value, count) =
-                match run::encode(rest.clone().map(|place| (place.seq, value_of(place)))) {
+                match run::encode(rest.clone().map(|message| (message.seq, value_of(message)))) {
                     Some((run, count)) => (run.into(), count),
                     None => (value_of(first).into(), 1),
                 };
