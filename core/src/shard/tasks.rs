@@ -23,9 +23,7 @@ impl Shard {
             }
             self.ctx.is_overloaded = self.delivery.is_overloaded();
             let Some(task) = self.ctx.local.pop_front() else {
-                // Both are empty. Cleared, a ring begins at its front again, which the processor has in its cache.
-                self.ctx.acks.clear();
-                return self.ctx.local.clear();
+                return;
             };
             let waiting = self.ctx.local.len();
             self.on_task(task);
