@@ -36,7 +36,8 @@ use jindou_core::id::{NodeId, Slots};
 /// - 5: several messages may share a row (`keyspace/run.rs`).
 /// - 6: a filter of channels and users (`keyspace/owner.rs`), which the state database makes if it has none.
 /// - 7: hints stand in eras, of which those of before are the first (`keyspace/lookup.rs`).
-pub const FORMAT_VERSION: u32 = 7;
+/// - 8: runs may be compressed (`keyspace/run.rs`).
+pub const FORMAT_VERSION: u32 = 8;
 
 const PROGRAM: &str = "jindou";
 const FORMAT_FILE: &str = "FORMAT";

@@ -1,12 +1,15 @@
 //! Runs: messages of a channel that follow each other and are committed together, as one row of `message`.
 //!
 //! key    that of the last of them
-//! value  version u8 = 2 | for each, the oldest first: size u16 | its value
+//! value  version u8 = 2 | body                                 where LZ4 does not make it smaller
+//!        version u8 = 3 | size of the body u16 | body as an LZ4 block
+//! body   for each, the oldest first: size u16 | its value
 //!
-//! A run is one insert into a memtable, and is mostly large enough for a blob file, which no compaction writes again.
+//! A run is one insert into a memtable, and is mostly large enough for a blob file, which no compaction writes again. It is
+//! compressed before the journal and the memtable get it: its messages have senders, times and the form of their payloads in common.
 //! Where runs begin and end differs between replicas, so snapshots and hashes have each message as a row of its own.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use super::message::{NAME, split_key};
 use crate::{
@@ -14,7 +17,8 @@ use crate::{
     error::StorageError,
 };
 
-const VERSION: u8 = 2;
+const PLAIN: u8 = 2;
+const COMPRESSED: u8 = 3;
 /// Fewer messages stay rows of their own: a page of history is read faster from the tree than from many small blobs.
 const COUNT_MIN: usize = 3;
 /// Bytes of the values in a run. Whoever wants one of them reads all, as of a block of the tree.
@@ -35,46 +39,77 @@ pub(crate) fn encode<'a>(
     if count < COUNT_MIN {
         return None;
     }
-    let mut run = Writer::with_capacity(1 + 2 * count + size).u8(VERSION);
+    let mut run = Writer::with_capacity(1 + 2 * count + size).u8(PLAIN);
     for (_, value) in rows.take(count) {
         run = run.u16(value.len().try_into().ok()?).bytes(value);
     }
-    Some((run.done(), count))
+    let plain = run.done();
+    Some((compress(plain.get(1..)?).filter(|run| run.len() < plain.len()).unwrap_or(plain), count))
 }
 
-/// Where the messages of a run stand in its value.
+fn compress(body: &[u8]) -> Option<Vec<u8>> {
+    let size = body.len().try_into().ok()?;
+    let block = lz4_flex::block::compress(body);
+    Some(Writer::with_capacity(3 + block.len()).u8(COMPRESSED).u16(size).bytes(&block).done())
+}
+
+/// What stands behind the version.
+fn decompress(value: &[u8]) -> Option<Vec<u8>> {
+    let mut value = Cursor::new(value);
+    let size = usize::from(value.u16()?);
+    lz4_flex::block::decompress(value.rest(), size).ok().filter(|body| body.len() == size)
+}
+
+/// The messages of a run.
 #[derive(Debug)]
 pub(crate) struct Run {
-    /// The seq of the first.
-    pub(crate) first: u64,
-    pub(crate) places: Vec<Range<usize>>,
+    first: u64,
+    body: Vec<u8>,
+    /// Where each stands in the body.
+    places: Vec<Range<usize>>,
 }
 
-/// `None`: the row is no run.
-pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Option<Run>, StorageError> {
-    let mut rest = Cursor::new(value);
-    if rest.version(VERSION).is_none() {
-        return Ok(None);
+impl Run {
+    pub(crate) fn seqs(&self) -> RangeInclusive<u64> {
+        self.first..=self.first + (self.places.len() - 1) as u64
     }
-    let mut parse = || {
-        let mut places = Vec::new();
+
+    /// The value of one of them.
+    pub(crate) fn get(&self, seq: u64) -> Option<&[u8]> {
+        let number = usize::try_from(seq.checked_sub(self.first)?).ok()?;
+        self.body.get(self.places.get(number)?.clone())
+    }
+
+    /// The run with this body, which ends at this key.
+    fn parse(key: &[u8], body: Vec<u8>) -> Option<Self> {
+        let (mut rest, mut places) = (Cursor::new(&body), Vec::new());
         while rest.end().is_none() {
             let size = usize::from(rest.u16()?);
-            let start = value.len() - rest.peek().len();
+            let start = body.len() - rest.peek().len();
             rest.take(size)?;
             places.push(start..start + size);
         }
         let before = u64::try_from(places.len().checked_sub(1)?).ok()?;
-        Some(Run { first: split_key(key)?.1.checked_sub(before)?, places })
+        Some(Self { first: split_key(key)?.1.checked_sub(before)?, body, places })
+    }
+}
+
+/// `None`: the row is no run.
+pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Option<Run>, StorageError> {
+    let body = match value.split_first() {
+        Some((&PLAIN, body)) => Some(body.to_vec()),
+        Some((&COMPRESSED, rest)) => decompress(rest),
+        _ => return Ok(None),
     };
-    parse().map(Some).ok_or_else(|| StorageError::corrupt(NAME, "a run of messages"))
+    let run = body.and_then(|body| Run::parse(key, body));
+    run.map(Some).ok_or_else(|| StorageError::corrupt(NAME, "a run of messages"))
 }
 
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use jindou_core::id::{ChannelId, SlotId};
-    use proptest::prelude::*;
+    use proptest::{collection::vec, prelude::*};
 
     use super::*;
     use crate::keyspace::message;
@@ -89,12 +124,31 @@ mod tests {
         encode(rows.iter().map(|(seq, value)| (*seq, value.as_slice())))
     }
 
+    fn messages_of(seq: u64, value: &[u8]) -> Vec<(u64, Vec<u8>)> {
+        let run = decode(&key("g", seq), value).unwrap().unwrap();
+        run.seqs().map(|seq| (seq, run.get(seq).unwrap().to_vec())).collect()
+    }
+
     #[test]
     fn golden_bytes() {
         let (value, count) = run_of(&[(7, 1), (8, 2), (9, 1)]).unwrap();
         assert_eq!((value.as_slice(), count), (&[2, 0, 1, 1, 0, 2, 1, 1, 0, 1, 1][..], 3));
-        let run = decode(&key("g", 9), &value).unwrap().unwrap();
-        assert_eq!((run.first, run.places), (7, vec![3..4, 6..8, 10..11]));
+        assert_eq!(messages_of(9, &value), [(7, vec![1]), (8, vec![1, 1]), (9, vec![1])]);
+    }
+
+    #[test]
+    fn golden_bytes_of_a_compressed_run() {
+        // Ten literals, a match of 14 bytes ten before, and six literals.
+        let literals = [0xaa, 0, 8, 1, 2, 3, 4, 5, 6, 7, 8];
+        let value = [&[3, 0, 30][..], &literals, &[10, 0], &[0x60, 3, 4, 5, 6, 7, 8]].concat();
+        let message = vec![1, 2, 3, 4, 5, 6, 7, 8];
+        assert_eq!(messages_of(9, &value), [7, 8, 9].map(|seq| (seq, message.clone())));
+    }
+
+    #[test]
+    fn messages_that_are_alike_are_compressed() {
+        let (value, _) = run_of(&[(1, 500), (2, 500), (3, 500)]).unwrap();
+        assert!(value.first() == Some(&COMPRESSED) && value.len() < 100, "{value:?}");
     }
 
     #[test]
@@ -108,16 +162,30 @@ mod tests {
 
     #[test]
     fn a_run_that_is_empty_cut_or_longer_than_its_channel_is_damage() {
-        let (value, _) = run_of(&[(1, 1), (2, 1), (3, 1)]).unwrap();
-        assert!(decode(&key("g", 3), &[VERSION]).is_err());
-        assert!(decode(&key("g", 3), value.split_last().unwrap().1).is_err());
-        assert!(decode(&key("g", 1), &value).is_err());
+        let [plain, compressed] =
+            [1, 100].map(|size| run_of(&[(1, size), (2, size), (3, size)]).unwrap().0);
+        assert!(decode(&key("g", 3), &[PLAIN]).is_err());
+        assert!(decode(&key("g", 3), &[COMPRESSED]).is_err());
+        for value in [plain, compressed] {
+            assert!(decode(&key("g", 3), value.split_last().unwrap().1).is_err());
+            assert!(decode(&key("g", 1), &value).is_err());
+        }
     }
 
     proptest! {
         #[test]
+        fn messages_come_back(values in vec(prop_oneof![vec(0..2_u8, 0..200), vec(any::<u8>(), 0..200)], 3..40)) {
+            let rows: Vec<_> = (5..).zip(values).collect();
+            let (value, count) = encode(rows.iter().map(|(seq, value)| (*seq, &value[..]))).unwrap();
+            prop_assert!(value.len() <= 1 + rows.iter().map(|(_, value)| 2 + value.len()).sum::<usize>());
+            prop_assert_eq!(messages_of(4 + count as u64, &value), rows);
+        }
+
+        #[test]
         fn garbage_is_an_error_and_never_a_panic(key: Vec<u8>, value: Vec<u8>) {
-            let _ = decode(&key, &[&[VERSION], value.as_slice()].concat());
+            for version in [PLAIN, COMPRESSED] {
+                let _ = decode(&key, &[&[version], value.as_slice()].concat());
+            }
         }
     }
 }

@@ -53,9 +53,7 @@ pub(super) fn get(
     let Some(run) = run::decode(&found, &value)? else {
         return Ok((*found == *key).then_some(value));
     };
-    let number = message::seq_of(key)?.checked_sub(run.first);
-    let place = number.and_then(|number| run.places.into_iter().nth(number.try_into().ok()?));
-    Ok(place.and_then(|place| value.get(place)).map(UserValue::from))
+    Ok(run.get(message::seq_of(key)?).map(UserValue::from))
 }
 
 /// The row that has a message, if any has: the first of its channel from its key on.
@@ -69,16 +67,15 @@ pub(super) fn singly(row: Guard) -> impl DoubleEndedIterator<Item = Row> {
     let read = row.into_inner().map_err(read_error);
     let (single, run) = match read.and_then(|row| Ok((run::decode(&row.0, &row.1)?, row))) {
         Ok((None, row)) => (Some(Ok(row)), None),
-        Ok((Some(run), row)) => (None, Some(of_run(run, row))),
+        Ok((Some(run), (key, _))) => (None, Some(of_run(run, key))),
         Err(e) => (Some(Err(e)), None),
     };
     single.into_iter().chain(run.into_iter().flatten())
 }
 
-fn of_run(run: Run, (key, value): (UserKey, UserValue)) -> impl DoubleEndedIterator<Item = Row> {
-    run.places.into_iter().enumerate().map(move |(number, place)| {
+fn of_run(run: Run, key: UserKey) -> impl DoubleEndedIterator<Item = Row> {
+    run.seqs().map(move |seq| {
         let (channel, _) = message::split_key(&key).unwrap_or_default();
-        let key = message::join_key(channel, run.first + number as u64);
-        Ok((key.into(), value.get(place).unwrap_or_default().into()))
+        Ok((message::join_key(channel, seq).into(), run.get(seq).unwrap_or_default().into()))
     })
 }

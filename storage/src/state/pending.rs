@@ -48,6 +48,13 @@ pub(super) struct Change {
     pub(super) value: Option<UserValue>,
 }
 
+impl Change {
+    /// About how much it takes in a journal or a memtable.
+    pub(super) fn size(&self) -> u64 {
+        (self.key.len() + self.value.as_ref().map_or(0, |value| value.len()) + ROW_SIZE) as u64
+    }
+}
+
 impl From<RawRow> for Change {
     fn from(RawRow { table, key, value }: RawRow) -> Self {
         Self { table, key: key.into(), value: value.map(UserValue::from) }
@@ -75,10 +82,9 @@ impl Pending {
         self.histories.add(slot, appended, &mut self.owners)?;
         self.hints.extend(hints);
         for row in others {
-            let raw = keyspace::encode(slot, &row)?;
-            let value_size = raw.value.as_ref().map_or(0, Vec::len);
-            self.size += (raw.key.len() + value_size + ROW_SIZE) as u64;
-            self.changes.push(raw.into());
+            let change = Change::from(keyspace::encode(slot, &row)?);
+            self.size += change.size();
+            self.changes.push(change);
             self.owners.extend(owner_of(row));
         }
         self.applied.insert(slot, applied);
@@ -143,16 +149,16 @@ fn keep_last<T>(items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Ordering) {
 /// The channel or user by whose id a row is read, unless only scans, notices and starts read it.
 fn owner_of(row: Row) -> Option<Name> {
     match row {
-        Row::Message(message) => Some(message.channel.id.clone()),
-        Row::Sent { channel, .. } | Row::Info { channel, .. } | Row::ListItem { channel, .. } => {
-            Some(channel.id)
-        }
+        Row::Info { channel, .. } | Row::ListItem { channel, .. } => Some(channel.id),
         Row::Stream { stream, .. } => Some(stream.channel.id),
         Row::Device { uid, .. }
         | Row::Conversation { uid, .. }
         | Row::CommandDevice { uid, .. }
         | Row::CommandPosition { uid, .. } => Some(uid),
-        Row::Dedupe { .. }
+        // `Histories` takes the first two, and names their channels.
+        Row::Message(_)
+        | Row::Sent { .. }
+        | Row::Dedupe { .. }
         | Row::Outbox { .. }
         | Row::Received { .. }
         | Row::ClusterKey { .. }
@@ -202,14 +208,13 @@ mod tests {
     fn singly(Change { table, key, value }: Change) -> Vec<RawRow> {
         let row = |key, value| RawRow { table, key, value };
         let stored = value.as_ref().filter(|_| table == Table::Message);
-        let Some((value, run)) = stored.and_then(|v| Some((v, run::decode(&key, v).unwrap()?)))
-        else {
+        let Some(run) = stored.and_then(|value| run::decode(&key, value).unwrap()) else {
             return vec![row(key.to_vec(), value.map(|value| value.to_vec()))];
         };
         let (prefix, _) = message::split_key(&key).unwrap();
-        let one =
-            |(seq, place)| row(message::join_key(prefix, seq), value.get(place).map(Vec::from));
-        (run.first..).zip(run.places).map(one).collect()
+        run.seqs()
+            .map(|seq| row(message::join_key(prefix, seq), run.get(seq).map(Vec::from)))
+            .collect()
     }
 
     /// Few channels and seqs, so that rows follow, and replace, each other.
@@ -236,7 +241,7 @@ mod tests {
         let rows = changes.filter(|change| change.table == Table::Message).map(|change| {
             let (_, channel, seq) = message::parse_key(&change.key).unwrap();
             let run = run::decode(&change.key, &change.value.unwrap()).unwrap();
-            (channel.id.to_string(), run.map_or(seq, |run| run.first)..=seq)
+            (channel.id.to_string(), run.map_or(seq..=seq, |run| run.seqs()))
         });
         let expected = [("g", 1..=4), ("h", 1..=1), ("h", 2..=2)];
         assert_eq!(rows.collect::<Vec<_>>(), expected.map(|(id, seqs)| (id.to_owned(), seqs)));

@@ -169,8 +169,10 @@ impl StateStore {
         let mut batch = self.database.batch();
         let mut removed_from = BTreeSet::new();
         let mut changed = Changed::default();
-        let mut size = pending.size() + self.lookups.add(&mut batch, pending.hints());
+        let (logged_size, mut rows_size) = (pending.size(), 0);
+        let mut size = self.lookups.add(&mut batch, pending.hints());
         for row in pending.into_changes() {
+            rows_size += row.size();
             let keyspace = self.tables.get(row.table);
             match row.value {
                 Some(value) => {
@@ -187,7 +189,9 @@ impl StateStore {
         for table in removed_from {
             self.commits.number(&mut batch, self.tables.get(table));
         }
-        self.write(batch, size)
+        // Runs are smaller here than in the log.
+        self.unsynced_size += logged_size.saturating_sub(rows_size);
+        self.write(batch, size + rows_size)
     }
 
     /// Commits a batch that an install made, with the hints for its messages.
