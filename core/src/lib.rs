@@ -19,6 +19,7 @@ pub mod entry;
 pub mod envelope;
 pub mod forwarded;
 pub mod go_json;
+pub mod home;
 pub mod hook;
 pub mod id;
 pub mod import;

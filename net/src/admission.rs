@@ -139,6 +139,11 @@ impl Admission {
 }
 
 impl Permit {
+    /// Whether its connection may have this descriptor.
+    pub(crate) fn allows(&self, fd: RawFd) -> bool {
+        self.inner.descriptors.allow(fd)
+    }
+
     /// The gateway at the other end speaks for this address. Whether that may have one more connection; the log is told
     /// if not.
     pub(crate) fn count_for(&mut self, client: IpAddr) -> bool {

@@ -5,13 +5,12 @@
 use std::{cell::Cell, future::poll_fn, io::ErrorKind, mem, task::Poll};
 
 use jindou_core::{effect::Event, id::ConnId};
-use monoio::buf::IoBuf;
 
 use crate::{
     conns::{Phase, Send, Sent, Taken},
     handle::Handle,
     readiness::Ready,
-    rt::{self, ReadHalf, WriteHalf},
+    rt::{self, ReadHalf, WriteHalf, is_passing},
     sys,
 };
 
@@ -271,13 +270,17 @@ impl Handle {
     fn send_now(&self, mut send: Send) -> Option<Send> {
         // An error comes again, to whoever sends the rest.
         let size = sys::send(&send.write, &send.buffer).unwrap_or(0);
-        self.0.counters.sends.add(1);
-        self.0.counters.bytes_out.add(size as u64);
+        self.count_send(size);
         if size < send.buffer.len() {
             send.buffer.drain(..size);
             return Some(send);
         }
         self.sent(send.conn, send.write, send.buffer, true)
+    }
+
+    fn count_send(&self, size: usize) {
+        self.0.counters.sends.add(1);
+        self.0.counters.bytes_out.add(size as u64);
     }
 
     /// A buffer has left, or never will. Returns what has gathered meanwhile.
@@ -293,39 +296,16 @@ impl Handle {
     }
 }
 
-/// Whether an operation may just be tried again.
-pub(crate) fn is_passing(error: &std::io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
-}
-
 /// Sends a buffer, then what has gathered meanwhile, until there is nothing.
 async fn write(handle: Handle, mut send: Send) {
     loop {
-        let (ok, buffer) = write_all(&handle, &mut send.write, send.buffer).await;
-        match handle.sent(send.conn, send.write, buffer, ok) {
+        let count = |size| handle.count_send(size);
+        let (outcome, buffer) = send.write.write_all(send.buffer, count).await;
+        match handle.sent(send.conn, send.write, buffer, outcome.is_ok()) {
             Some(more) => send = more,
             None => return,
         }
     }
-}
-
-async fn write_all(handle: &Handle, write: &mut WriteHalf, mut buffer: Vec<u8>) -> (bool, Vec<u8>) {
-    let counters = &handle.0.counters;
-    let mut start = 0;
-    while start < buffer.len() {
-        let (result, slice) = write.write(buffer.slice(start..)).await;
-        buffer = slice.into_inner();
-        counters.sends.add(1);
-        match result {
-            Ok(size) if size > 0 => {
-                start += size;
-                counters.bytes_out.add(size as u64);
-            }
-            Err(error) if is_passing(&error) => {}
-            Ok(_) | Err(_) => return (false, buffer),
-        }
-    }
-    (true, buffer)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@
 //!            pinned, one runtime each     │ rings to every other shard; ShardWaker for lanes
 //! ```
 //!
-//! - Nothing but rings, wake-ups, counters and the places of [`Admission`] is shared by threads.
+//! - Nothing but rings, wake-ups, counters, the places of [`Admission`] and the doors of [`Homes`] is shared by threads.
 //! - Every queue has a bound, and an answer when it is full: output (the connection is closed),
 //!   inbox and rings (reading stops), connections (refused at accept).
 //! - The crate works on io_uring and on epoll; [`probe`] says which.
@@ -24,6 +24,7 @@ mod conns;
 mod counters;
 mod driver;
 mod handle;
+mod homes;
 mod http;
 pub mod link;
 mod listener;
@@ -48,6 +49,7 @@ pub use crate::{
     counters::{Counter, Counters},
     driver::{Driver, Machine},
     handle::{Clock, Handle, Hold},
+    homes::Homes,
     http::{HttpBody, HttpRequest, HttpResponse, HttpService, HttpSettings, LocalBoxFuture},
     link::{
         Gatekeeper, HelloInfo, Identity, LinkError, LinkInbound, LinkSettings, LinkStatus, LinkTls,

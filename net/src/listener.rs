@@ -14,11 +14,12 @@ use monoio::net::TcpStream;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::{
-    admission::Admission,
+    admission::{Admission, Permit},
     client_tls::ClientTls,
     conn::Reader,
     conns::Tls,
     handle::Handle,
+    homes::Homes,
     probe::DriverKind,
     rt,
     sys::{self, Direction},
@@ -199,6 +200,17 @@ impl Handle {
         listen(self, listener, Clients { port, admission, tls: None })
     }
 
+    /// Serves clients of plain TCP in the same way, each on the shard that `homes` finds for it. All shards have to call it.
+    pub fn listen_for_homes(
+        &self,
+        listener: TcpListener,
+        admission: Admission,
+        homes: Homes,
+    ) -> io::Result<()> {
+        homes.open(self, Self::serve_at_home);
+        listen(self, listener, HomeClients { admission, homes })
+    }
+
     /// Serves clients that speak TLS, in the same way. The machine hears of a connection when its
     /// handshake is over.
     pub fn listen_tls(
@@ -221,34 +233,78 @@ struct Clients {
 
 impl Accept for Clients {
     fn accepted(&self, handle: &Handle, stream: TcpStream, peer: SocketAddr) {
-        let counters = &handle.0.counters;
-        let Some(permit) = self.admission.admit(&stream, peer.ip()) else {
-            counters.refused.add(1);
-            return;
-        };
-        let session = self.tls.as_ref().map(ClientTls::session).transpose();
-        let Ok(session) = session else {
-            counters.accept_errors.add(1);
-            return;
-        };
-        let is_plain = session.is_none();
-        let tls = session.map(|session| Tls::new(session, self.port, peer));
+        let Some(admitted) = handle.admit(&self.admission, stream, peer) else { return };
+        match self.tls.as_ref().map(ClientTls::session).transpose() {
+            Ok(session) => {
+                let tls = session.map(|session| Tls::new(session, self.port, peer));
+                handle.serve(admitted, self.port, tls);
+            }
+            Err(_) => handle.0.counters.accept_errors.add(1),
+        }
+    }
+}
+
+struct HomeClients {
+    admission: Admission,
+    homes: Homes,
+}
+
+impl Accept for HomeClients {
+    fn accepted(&self, handle: &Handle, stream: TcpStream, peer: SocketAddr) {
+        let Some(admitted) = handle.admit(&self.admission, stream, peer) else { return };
+        let (handle, homes) = (handle.clone(), self.homes.clone());
+        rt::spawn(async move {
+            if let Some(admitted) = homes.send_home(&handle, admitted).await {
+                handle.serve_at_home(admitted);
+            }
+        });
+    }
+}
+
+/// A client's connection that has its place among all, and of which nothing is read yet.
+pub(crate) struct Admitted {
+    pub(crate) stream: TcpStream,
+    pub(crate) peer: SocketAddr,
+    pub(crate) permit: Permit,
+}
+
+impl Handle {
+    fn admit(
+        &self,
+        admission: &Admission,
+        stream: TcpStream,
+        peer: SocketAddr,
+    ) -> Option<Admitted> {
+        let permit = admission.admit(&stream, peer.ip());
+        self.0.counters.refused.add(u64::from(permit.is_none()));
+        Some(Admitted { stream, peer, permit: permit? })
+    }
+
+    /// After a drain has begun it is closed, like those that were not accepted yet.
+    fn serve_at_home(&self, admitted: Admitted) {
+        if !self.is_draining() {
+            self.serve(admitted, Port::Tcp, None);
+        }
+    }
+
+    fn serve(&self, Admitted { stream, peer, permit }: Admitted, port: Port, tls: Option<Tls>) {
+        let (counters, is_plain) = (&self.0.counters, tls.is_none());
         // A socket without it works too.
         let _ = stream.set_nodelay(true);
         let fd = stream.as_raw_fd();
-        sys::end_stalled(fd, handle.0.settings.stall_ms);
+        sys::end_stalled(fd, self.0.settings.stall_ms);
         let (read, write) = rt::split(stream);
-        let now_ms = handle.now().mono_ms;
-        let conn = handle.0.conns.borrow_mut().insert(write, fd, permit, tls, now_ms);
+        let now_ms = self.now().mono_ms;
+        let conn = self.0.conns.borrow_mut().insert(write, fd, permit, tls, now_ms);
         let Some(conn) = conn else {
             counters.refused.add(1);
             return;
         };
         counters.accepted.add(1);
         if is_plain {
-            handle.push(Event::Opened { conn, port: self.port, peer });
+            self.push(Event::Opened { conn, port, peer });
         }
-        Reader::start(handle.clone(), conn, read);
+        Reader::start(self.clone(), conn, read);
     }
 }
 

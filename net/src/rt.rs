@@ -12,7 +12,7 @@
 use std::{
     cell::UnsafeCell,
     future::Future,
-    io,
+    io::{self, ErrorKind},
     os::fd::{AsRawFd, OwnedFd, RawFd},
     rc::Rc,
     task::{Context, Waker},
@@ -67,6 +67,11 @@ pub(crate) fn begin(future: impl Future<Output = ()> + 'static) -> bool {
         spawn(future);
     }
     is_left
+}
+
+/// Whether an operation may just be tried again.
+pub(crate) fn is_passing(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
 
 /// The reading end of a connection.
@@ -168,6 +173,27 @@ impl AsRawFd for WriteHalf {
 }
 
 impl WriteHalf {
+    /// Sends a whole buffer, and gives it back. `on_sent` hears of each send how many bytes it took.
+    pub(crate) async fn write_all(
+        &mut self,
+        mut buffer: Vec<u8>,
+        mut on_sent: impl FnMut(usize),
+    ) -> BufResult<(), Vec<u8>> {
+        let mut begin = 0;
+        while begin < buffer.len() {
+            let (outcome, rest) = self.write(buffer.slice(begin..)).await;
+            buffer = rest.into_inner();
+            on_sent(outcome.as_ref().copied().unwrap_or(0));
+            match outcome {
+                Ok(0) => return (Err(ErrorKind::WriteZero.into()), buffer),
+                Ok(size) => begin += size,
+                Err(error) if is_passing(&error) => {}
+                Err(error) => return (Err(error), buffer),
+            }
+        }
+        (Ok(()), buffer)
+    }
+
     /// Sends a buffer, or the first part of it.
     pub(crate) fn write<T: IoBuf>(
         &mut self,

@@ -54,6 +54,21 @@ pub(crate) fn end_stalled(fd: RawFd, ms: u32) {
     }
 }
 
+/// Has a socket count as readable when it holds so many bytes, or its end.
+pub(crate) fn wake_at(socket: &impl AsRawFd, size: usize) {
+    let size = libc::c_int::try_from(size).unwrap_or(libc::c_int::MAX);
+    // SAFETY: the kernel reads one local number. It refuses none on a TCP socket.
+    unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_RCVLOWAT,
+            (&raw const size).cast(),
+            4,
+        );
+    }
+}
+
 /// Receives what has come, as far as the buffer has room, and waits for nothing.
 pub(crate) fn receive(socket: &impl AsRawFd, buffer: &mut Vec<u8>) -> io::Result<usize> {
     let room = buffer.spare_capacity_mut();
@@ -65,6 +80,15 @@ pub(crate) fn receive(socket: &impl AsRawFd, buffer: &mut Vec<u8>) -> io::Result
         buffer.set_len(buffer.len() + size);
         Ok(size)
     }
+}
+
+/// Copies what has come, as far as there is room, and leaves it in the socket. Waits for nothing.
+pub(crate) fn peek(socket: &impl AsRawFd, room: &mut [u8]) -> io::Result<usize> {
+    let flags = libc::MSG_DONTWAIT | libc::MSG_PEEK;
+    // SAFETY: the kernel writes into that room only.
+    let size =
+        unsafe { libc::recv(socket.as_raw_fd(), room.as_mut_ptr().cast(), room.len(), flags) };
+    usize::try_from(size).map_err(|_| io::Error::last_os_error())
 }
 
 /// Sends as much as the kernel takes at once, and waits for nothing.

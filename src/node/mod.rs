@@ -137,6 +137,7 @@ pub fn run(
             config.limits.connection_max,
             PerAddress::default(),
         ),
+        homes: settings::homes(slots.count, shard_count),
         synced: receivers.into(),
         listeners,
         running: running.clone(),

@@ -8,17 +8,21 @@ use jindou_api::{
 };
 use jindou_core::{
     entry::DedupeWindow,
+    home::Spread,
     id::{NodeId, Slots},
     notice::tell,
     settings::Settings,
 };
-use jindou_net::{DriverChoice, HttpSettings, NetSettings, PerAddress, fills};
+use jindou_net::{DriverChoice, Homes, HttpSettings, NetSettings, PerAddress, fills};
 
 use super::{guard::StopTimes, webhook::Wanted};
 use crate::config::{self, Config, Driver, Mode, Pinning};
 
 /// How much longer than a hook has a shard waits for its verdict.
 const HOOK_GRACE_MS: u64 = 250;
+
+/// How long a CONNECT is waited for before its connection stays where it was accepted. The time to log in begins after that.
+const HOME_PATIENCE: Duration = Duration::from_millis(100);
 
 fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
@@ -110,6 +114,12 @@ pub(super) fn core(config: &Config, slots: Slots) -> Settings {
         notice_ms_max: i64::try_from(ms(config.outside.webhook_time_max)).unwrap_or(i64::MAX),
         ..usual
     }
+}
+
+/// `None`: connections stay where they are accepted.
+pub(super) fn homes(slot_count: u16, shard_count: u16) -> Option<Homes> {
+    let spread = Spread::new(slot_count, shard_count)?;
+    Some(Homes::new(shard_count, HOME_PATIENCE, move |bytes| spread.home_of(bytes)))
 }
 
 pub(super) fn per_address(config: &Config) -> PerAddress {

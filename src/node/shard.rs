@@ -17,7 +17,9 @@ use jindou_core::{
     settings::Settings,
     shard::{CLUSTER_SLOT, Shard},
 };
-use jindou_net::{Admission, ClientTls, Driver, Handle, HttpSettings, Machine, ShardContext};
+use jindou_net::{
+    Admission, ClientTls, Driver, Handle, Homes, HttpSettings, Machine, ShardContext,
+};
 use jindou_storage::{Storage, completions};
 
 use super::{
@@ -69,6 +71,8 @@ pub(super) struct Parts {
     pub(super) health: Arc<NodeHealth>,
     pub(super) admission: Admission,
     pub(super) http_admission: Admission,
+    /// `None`: connections stay where they are accepted.
+    pub(super) homes: Option<Homes>,
     /// By shard: what the state lane has synced.
     pub(super) synced: Arc<[flume::Receiver<Synced>]>,
     /// By listener, by shard.
@@ -365,12 +369,15 @@ fn serve(
     }
     let (admission, health) = (parts.admission.clone(), parts.health.clone());
     let (serving, fail) = (parts.serving.clone(), fail.clone());
-    let has_id_times = host.has_id_times.clone();
+    let (has_id_times, homes) = (host.has_id_times.clone(), parts.homes.clone());
     handle.add_source(move |handle| {
         if !waiting.is_empty() && has_id_times.get() && health.is_ready() {
-            let open = |(socket, port, tls)| match tls {
-                None => handle.listen(socket, port, admission.clone()),
-                Some(tls) => handle.listen_tls(socket, port, admission.clone(), tls),
+            let open = |(socket, port, tls)| match (tls, port, &homes) {
+                (Some(tls), ..) => handle.listen_tls(socket, port, admission.clone(), tls),
+                (None, Port::Tcp, Some(homes)) => {
+                    handle.listen_for_homes(socket, admission.clone(), homes.clone())
+                }
+                (None, ..) => handle.listen(socket, port, admission.clone()),
             };
             if let Err(error) = waiting.drain(..).try_for_each(open) {
                 fail(&anyhow::Error::new(error).context("clients can't be accepted"));

@@ -22,3 +22,17 @@ fn megabytes_that_come_at_once_are_acknowledged_and_so_is_what_follows() {
         }
     }
 }
+
+#[test]
+fn sends_in_one_piece_go_each_to_its_own_channel() {
+    let node = Node::start();
+    let group = node.api().group("bob", &["ann"]);
+    let (bob, kim) = (Channel::person("bob"), Channel::person("kim"));
+    let mut ann = Client::connect(&node, "ann", Transport::Tcp);
+    let channels = [&bob, &bob, &kim, &bob, &group, &bob].into_iter().enumerate();
+    let frame = |(number, to): (usize, _)| ann.frame(to, &number.to_string(), b"hi");
+    let (client_seqs, frames): (Vec<_>, Vec<_>) = channels.map(frame).unzip();
+    ann.write(&frames).unwrap();
+    let seqs: Vec<_> = client_seqs.into_iter().map(|client_seq| ann.ack(client_seq).seq).collect();
+    assert_eq!(seqs, [1, 2, 1, 3, 1, 4]);
+}

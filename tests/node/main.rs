@@ -25,6 +25,7 @@ mod durability;
 mod fsync;
 mod gateway;
 mod grpc;
+mod homes;
 mod hooks;
 mod hostile;
 mod import;

@@ -8,13 +8,12 @@ use std::{
 };
 
 use hyper::rt::{Read, ReadBufCursor, Write};
-use monoio::{buf::IoBuf as _, net::TcpStream};
+use monoio::net::TcpStream;
 
 use super::LocalBoxFuture;
 use crate::{
-    conn::is_passing,
     handle::{Handle, Hold},
-    rt::{self, ReadHalf, WriteHalf},
+    rt::{self, ReadHalf, WriteHalf, is_passing},
     sys,
 };
 
@@ -100,19 +99,9 @@ async fn read(mut half: ReadHalf, mut buffer: Vec<u8>) -> (ReadHalf, io::Result<
     }
 }
 
-async fn write_all(mut half: WriteHalf, mut buffer: Vec<u8>) -> (WriteHalf, io::Result<()>) {
-    let mut begin = 0;
-    while begin < buffer.len() {
-        let (outcome, rest) = half.write(buffer.slice(begin..)).await;
-        buffer = rest.into_inner();
-        match outcome {
-            Ok(0) => return (half, Err(ErrorKind::WriteZero.into())),
-            Ok(size) => begin += size,
-            Err(error) if is_passing(&error) => {}
-            Err(error) => return (half, Err(error)),
-        }
-    }
-    (half, Ok(()))
+async fn write_all(mut half: WriteHalf, buffer: Vec<u8>) -> (WriteHalf, io::Result<()>) {
+    let (outcome, _) = half.write_all(buffer, drop).await;
+    (half, outcome)
 }
 
 impl Read for Socket {

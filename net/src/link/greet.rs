@@ -24,7 +24,12 @@ use super::{
     tls::{BEGIN_SIZE, OTHER_IS_PLAIN, OTHER_IS_TLS, Session, TlsFault, is_tls},
     wire::{Reading, Wire, duplicate, prepare},
 };
-use crate::{conn::is_passing, handle::Handle, listener::Accept, rt, sys};
+use crate::{
+    handle::Handle,
+    listener::Accept,
+    rt::{self, is_passing},
+    sys,
+};
 
 /// How long the refused may take to close.
 const LINGER_MS: u64 = 1_000;

@@ -24,9 +24,8 @@ use super::{
     tls::{Session, TlsFault},
 };
 use crate::{
-    conn::is_passing,
     handle::Handle,
-    rt::{self, ReadHalf, SharedBuffer, WriteHalf},
+    rt::{self, ReadHalf, SharedBuffer, WriteHalf, is_passing},
     sys,
 };
 

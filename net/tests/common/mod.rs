@@ -22,9 +22,9 @@ use jindou_core::{
     request::Reply,
 };
 use jindou_net::{
-    Admission, ClientTls, Driver, DriverChoice, DriverKind, Handle, HttpRequest, HttpResponse,
-    HttpService, HttpSettings, LocalBoxFuture, Machine, NetSettings, ShardContext, Shards,
-    ShardsSettings, bind, probe, raise_open_files, start,
+    Admission, ClientTls, Driver, DriverChoice, DriverKind, Handle, Homes, HttpRequest,
+    HttpResponse, HttpService, HttpSettings, LocalBoxFuture, Machine, NetSettings, ShardContext,
+    Shards, ShardsSettings, bind, probe, raise_open_files, start,
 };
 
 /// How long anything may take.
@@ -84,6 +84,8 @@ pub struct Plan {
     pub admission: Admission,
     /// Clients speak TLS.
     pub tls: Option<ClientTls>,
+    /// Connections go to the shards that it finds.
+    pub homes: Option<Homes>,
 }
 
 impl Plan {
@@ -95,6 +97,7 @@ impl Plan {
             http: HttpSettings::default(),
             admission: Admission::new(0, 0),
             tls: None,
+            homes: None,
         }
     }
 
@@ -115,7 +118,7 @@ impl Plan {
             driver: self.driver,
             net: self.net,
         };
-        let (admission, http_settings, tls) = (self.admission, self.http, self.tls);
+        let Self { admission, http: http_settings, tls, homes, .. } = self;
         let shards = start(&settings, async move |context: ShardContext| {
             let handle = context.handle.clone();
             let place = usize::from(context.shard.0);
@@ -123,9 +126,10 @@ impl Plan {
             let machine = machine(&handle);
             let driver = Driver::new(context, machine, Nobody).unwrap();
             let socket = sockets.0[place].try_clone().unwrap();
-            match tls {
-                None => handle.listen(socket, Port::Tcp, admission),
-                Some(tls) => handle.listen_tls(socket, Port::Tcp, admission, tls),
+            match (tls, homes) {
+                (None, None) => handle.listen(socket, Port::Tcp, admission),
+                (None, Some(homes)) => handle.listen_for_homes(socket, admission, homes),
+                (Some(tls), _) => handle.listen_tls(socket, Port::Tcp, admission, tls),
             }
             .unwrap();
             let socket = sockets.1[place].try_clone().unwrap();

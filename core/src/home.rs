@@ -1,0 +1,102 @@
+//! Which shard is to serve a TCP connection: that of its user's slot (decision 0005).
+
+use crate::{
+    id::{ShardId, SlotId},
+    wire::{
+        frame::Frame,
+        inbound::{Inbound, Incoming, Transport},
+        jsonrpc::{RpcCall, RpcRequest},
+    },
+};
+
+/// How the users of a node are spread over its shards.
+#[derive(Clone, Copy, Debug)]
+pub struct Spread {
+    slot_count: u16,
+    shard_count: u16,
+}
+
+impl Spread {
+    /// `None`: connections stay where they are accepted. There is one shard, or one would get over a quarter more than its share.
+    pub fn new(slot_count: u16, shard_count: u16) -> Option<Self> {
+        let (slots, shards) = (u64::from(slot_count), u64::from(shard_count));
+        let is_even = shards > 1 && 4 * slots.div_ceil(shards) * shards <= 5 * slots;
+        is_even.then_some(Self { slot_count, shard_count })
+    }
+
+    /// By the first bytes of a connection; `None`: they have no whole CONNECT.
+    pub fn home_of(self, first_bytes: &mut [u8]) -> Option<ShardId> {
+        let mut inbound = Inbound::new(Transport::Tcp, true);
+        let mut feed = inbound.feed(first_bytes);
+        loop {
+            match feed.next(&mut Vec::new()).ok()?? {
+                Incoming::Peer(_) => {}
+                Incoming::Frame(Frame::Connect(connect)) => {
+                    return Some(self.shard_of(connect.uid));
+                }
+                Incoming::Rpc(Ok(RpcRequest { call: RpcCall::Connect(connect), .. })) => {
+                    return Some(self.shard_of(&connect.uid));
+                }
+                Incoming::Frame(_) | Incoming::Rpc(_) | Incoming::Reply(_) | Incoming::Close => {
+                    return None;
+                }
+            }
+        }
+    }
+
+    fn shard_of(self, uid: &str) -> ShardId {
+        ShardId::of(SlotId::of(uid, self.slot_count), self.shard_count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::wire::frame::{Connect, VERSION_LATEST, encode};
+
+    const PROXY: &[u8] = b"PROXY TCP4 192.0.2.1 192.0.2.2 1000 5100\r\n";
+
+    fn home_of(bytes: &[u8]) -> Option<ShardId> {
+        Spread::new(16, 4).unwrap().home_of(&mut bytes.to_vec())
+    }
+
+    fn encoded(frame: &Frame<'_>) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        encode(frame, VERSION_LATEST, &mut bytes).unwrap();
+        bytes
+    }
+
+    #[test]
+    fn connections_move_only_where_shards_get_about_even_shares() {
+        let moves = |(slot_count, shard_count)| Spread::new(slot_count, shard_count).is_some();
+        assert_eq!([(16, 2), (16, 6), (16, 16), (64, 12), (64, 24)].map(moves), [true; 5]);
+        assert_eq!([(16, 1), (16, 0), (16, 12), (16, 32), (64, 48)].map(moves), [false; 5]);
+    }
+
+    #[test]
+    fn what_is_no_connect_tells_nothing() {
+        let ping = br#"{"method":"ping","id":"1"}"#;
+        for bytes in [&[][..], PROXY, ping, b"GET / HTTP/1.1\r\n\r\n", &encoded(&Frame::Ping)] {
+            assert_eq!(home_of(bytes), None, "{bytes:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_whole_connect_tells_the_shard_of_its_user(uid in "[a-z]{1,20}", is_proxied: bool) {
+            let binary = encoded(&Frame::Connect(Connect { uid: &uid, ..Connect::default() }));
+            let json = format!(r#"{{"method":"connect","id":"1","params":{{"uid":"{uid}","token":"t"}}}}"#);
+            let home = u16::try_from(crc32fast::hash(uid.as_bytes()) % 4).unwrap();
+            for connect in [&binary, json.as_bytes()] {
+                let bytes = [if is_proxied { PROXY } else { &[] }, connect].concat();
+                prop_assert_eq!(home_of(&bytes), Some(ShardId(home)));
+                for size in 0..bytes.len() {
+                    prop_assert_eq!(home_of(bytes.split_at(size).0), None);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Connections go to the shards that their first bytes name, and lose none of these.
+
+#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
+
+mod common;
+
+use std::{
+    io::Write,
+    net::Shutdown,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use common::{Node, PATIENCE, Plan, check_echo, drivers, echo, is_closed, read, wait_until};
+use jindou_core::id::ShardId;
+use jindou_net::{Admission, DriverKind, Homes};
+
+const SHARD_COUNT: u16 = 3;
+
+/// What was looked at last.
+type Seen = Arc<Mutex<Vec<u8>>>;
+
+/// The digit behind the first `>` names the shard.
+fn start(driver: DriverKind, admission: Admission, patience: Duration) -> (Node, Seen) {
+    let seen = Seen::default();
+    let last = seen.clone();
+    let homes = Homes::new(SHARD_COUNT, patience, move |bytes| {
+        *last.lock().unwrap() = bytes.to_vec();
+        let pair = bytes.windows(2).find(|pair| pair[0] == b'>')?;
+        Some(ShardId((pair[1] - b'0').into()))
+    });
+    let plan = Plan { admission, homes: Some(homes), ..Plan::new(driver, SHARD_COUNT) };
+    (plan.start(|_| echo), seen)
+}
+
+fn open_counts(node: &Node) -> Vec<u64> {
+    node.shards.as_ref().unwrap().counters().iter().map(|counters| counters.open.get()).collect()
+}
+
+#[test]
+fn a_connection_is_served_by_the_shard_that_it_names() {
+    for driver in drivers() {
+        let (node, _) = start(driver, Admission::new(0, 0), PATIENCE);
+        let mut streams = Vec::new();
+        for first in [[b">0 first"; 5].as_slice(), &[b">2 first"; 25]].concat() {
+            let mut stream = node.connect();
+            check_echo(&mut stream, first);
+            check_echo(&mut stream, b"x");
+            streams.push(stream);
+        }
+        assert_eq!(open_counts(&node), [5, 0, 25], "{driver:?}");
+        assert_eq!(node.sum(|counters| counters.accepted.get()), 30, "{driver:?}");
+    }
+}
+
+#[test]
+fn first_bytes_may_come_in_pieces() {
+    for driver in drivers() {
+        let (node, seen) = start(driver, Admission::new(0, 0), PATIENCE);
+        let mut streams = Vec::new();
+        for number in 0..10 {
+            let (mut stream, header) = (node.connect(), format!("header {number} "));
+            stream.write_all(header.as_bytes()).unwrap();
+            wait_until(|| *seen.lock().unwrap() == header.as_bytes(), || format!("{driver:?}"));
+            stream.write_all(b">1").unwrap();
+            assert_eq!(read(&mut stream, 11), format!("{header}>1").as_bytes(), "{driver:?}");
+            // Fewer bytes than were waited for wake the shard again.
+            check_echo(&mut stream, b"x");
+            streams.push(stream);
+        }
+        assert_eq!(open_counts(&node), [0, 10, 0], "{driver:?}");
+    }
+}
+
+#[test]
+fn one_that_names_no_shard_in_time_is_served_where_it_is() {
+    for driver in drivers() {
+        let (node, _) = start(driver, Admission::new(0, 0), Duration::from_millis(20));
+        let mut silent = node.connect();
+        node.wait_for(1, |counters| counters.open.get());
+        check_echo(&mut silent, b">1");
+        for first in [&b"names nobody"[..], b">9", &[b'x'; 10_000]] {
+            let mut stream = node.connect();
+            check_echo(&mut stream, first);
+            check_echo(&mut stream, b"x");
+        }
+    }
+}
+
+#[test]
+fn one_that_ends_meanwhile_is_answered_and_gives_its_place_back() {
+    for driver in drivers() {
+        let admission = Admission::new(1, 0);
+        let (node, _) = start(driver, admission.clone(), 2 * PATIENCE);
+        for first in [&b""[..], b"half", b">0", b">1", b">2"] {
+            let mut stream = node.connect();
+            stream.write_all(first).unwrap();
+            wait_until(|| admission.count() == 1, || format!("{driver:?}: no place is taken"));
+            assert!(is_closed(&mut node.connect()), "{driver:?}: it counts from the accept on");
+            stream.shutdown(Shutdown::Write).unwrap();
+            assert_eq!(read(&mut stream, first.len()), first, "{driver:?}");
+            assert!(is_closed(&mut stream), "{driver:?}");
+            wait_until(|| admission.count() == 0, || format!("{driver:?}: the place is kept"));
+        }
+    }
+}
