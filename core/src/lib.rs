@@ -29,6 +29,7 @@ pub mod message;
 pub mod networks;
 pub mod notice;
 pub mod position;
+mod prefetch;
 pub mod refusals;
 pub mod request;
 pub mod row;

@@ -9,7 +9,7 @@ use super::{context::Context, routing::WHEN_TOLD, task::Task};
 use crate::{
     envelope::{Announced, Content},
     id::{ConnId, Name, NodeId, SessionAddr, ShardAddr, SlotId},
-    map::Map,
+    map::{Map, SlotMap},
     row::Device,
 };
 
@@ -25,7 +25,7 @@ const LOGGED_IN_ELSEWHERE: &str = "账号在其他设备上登录";
 
 /// The sessions of users whose slots this shard leads, or is about to. Never knows a message.
 #[derive(Debug, Default)]
-pub(crate) struct Presence(Map<SlotId, Users>);
+pub(crate) struct Presence(SlotMap<Users>);
 
 /// The sessions of a slot's users.
 #[derive(Debug, Default)]
@@ -117,7 +117,7 @@ impl Presence {
     }
 
     fn add(&mut self, slot: SlotId, uid: Name, session: UserSession) {
-        let users = self.0.entry(slot).or_default();
+        let users = self.0.get_or_insert_with(slot, Users::default);
         // Most users have one session; a Vec grows to four at once.
         users.by_uid.entry(uid).or_insert_with(|| Vec::with_capacity(1)).push(session);
     }
@@ -215,7 +215,7 @@ impl Presence {
     /// This shard leads the slot now: its deliveries wait until all shards have announced theirs.
     pub(crate) fn begin(&mut self, ctx: &mut Context, slot: SlotId) {
         let open_ms = ctx.now.mono_ms + WAIT_MS;
-        self.0.entry(slot).or_default().open_ms = Some(open_ms);
+        self.0.get_or_insert_with(slot, Users::default).open_ms = Some(open_ms);
         ctx.routing.due_at(open_ms);
         self.open_if_complete(ctx, slot);
     }
@@ -257,7 +257,7 @@ impl Presence {
     pub(crate) fn open_due(&mut self, ctx: &mut Context) {
         let now = ctx.now.mono_ms;
         let (mut due, mut next_ms) = (Vec::new(), WHEN_TOLD);
-        for (slot, users) in &self.0 {
+        for (slot, users) in self.0.iter() {
             match users.open_ms {
                 Some(open_ms) if !users.is_open && open_ms <= now => due.push(*slot),
                 Some(open_ms) if !users.is_open => next_ms = next_ms.min(open_ms),
@@ -287,7 +287,7 @@ impl Presence {
         (from, slot, term): (ShardAddr, SlotId, u64),
         (first, last, sessions): (bool, bool, Vec<Announced>),
     ) {
-        let users = self.0.entry(slot).or_default();
+        let users = self.0.get_or_insert_with(slot, Users::default);
         if first {
             users.by_uid.retain(|_, sessions| {
                 sessions.retain(|known| known.session.shard() != from);
@@ -357,7 +357,7 @@ impl Presence {
     ) -> Vec<(SlotId, SessionAddr)> {
         let mut forgotten = Vec::new();
         let mut ended = Vec::new();
-        for (slot, users) in &mut self.0 {
+        for (slot, users) in self.0.iter_mut() {
             users.announced.retain(|shard, _| shard.node != node);
             users.by_uid.retain(|uid, sessions| {
                 let theirs = sessions.extract_if(.., |known| known.session.node == node);

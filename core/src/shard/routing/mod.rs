@@ -14,7 +14,7 @@ use crate::{
     effect::{Effect, Place, TERMS_SKIPPED},
     envelope::Envelope,
     id::{NodeId, ShardAddr, ShardId, SlotId},
-    map::{Map, Set},
+    map::{Map, Set, SlotMap},
     settings::Settings,
 };
 
@@ -68,9 +68,9 @@ pub(crate) struct Peer {
 pub(crate) struct Routing {
     node: NodeId,
     shard_count: u16,
-    leaders: Map<SlotId, Leader>,
+    leaders: SlotMap<Leader>,
     /// The slots that this shard leads, or is about to.
-    led: Map<SlotId, Lead>,
+    led: SlotMap<Lead>,
     peers: Map<NodeId, Peer>,
     /// [`Peer::reads`] of nodes that have greeted a shard that has just started before it heard of them.
     early_reads: Map<NodeId, u64>,
@@ -89,8 +89,8 @@ impl Routing {
         Self {
             node: settings.node,
             shard_count: settings.shard_count,
-            leaders: Map::default(),
-            led: Map::default(),
+            leaders: SlotMap::default(),
+            led: SlotMap::default(),
             peers: Map::default(),
             early_reads: Map::default(),
             unheard: Map::default(),
@@ -127,7 +127,7 @@ impl Routing {
     }
 
     pub(crate) fn begin_to_lead(&mut self, slot: SlotId) {
-        self.led.entry(slot).or_default().leads = true;
+        self.led.get_or_insert_with(slot, Lead::default).leads = true;
     }
 
     pub(crate) fn resign(&mut self, slot: SlotId) {
@@ -135,7 +135,7 @@ impl Routing {
     }
 
     pub(crate) fn set_lease(&mut self, slot: SlotId, until_ms: u64) {
-        self.led.entry(slot).or_default().lease_ms = until_ms;
+        self.led.get_or_insert_with(slot, Lead::default).lease_ms = until_ms;
     }
 
     /// Whether there are other nodes: only then is anything numbered and acknowledged.

@@ -13,7 +13,7 @@ use crate::{
     envelope::{Changed, Envelope, Epoch, Origin, SendOutcome, SendTask},
     id::{ConnId, Name, NodeId, SlotId},
     link,
-    map::Map,
+    map::SlotMap,
     message::Message,
     request::{Failure, Reply},
 };
@@ -51,7 +51,7 @@ struct ToSlot {
 /// Everything that waits.
 #[derive(Debug, Default)]
 pub(crate) struct Sends {
-    slots: Map<SlotId, ToSlot>,
+    slots: SlotMap<ToSlot>,
     count: usize,
     size: usize,
 }
@@ -141,7 +141,7 @@ impl Context {
         let (from, reachable) = (self.me(), self.routing.can_reach(slot));
         let begin = self.next_number();
         let deadline_ms = self.now.mono_ms + self.settings.request_ms;
-        let state = self.routing.sends.slots.entry(slot).or_insert_with(|| ToSlot {
+        let state = self.routing.sends.slots.get_or_insert_with(slot, || ToSlot {
             epoch: 0,
             first: begin,
             last: None,
@@ -247,7 +247,7 @@ impl Context {
     pub(crate) fn repeat_due_sends(&mut self) {
         let now = self.now.mono_ms;
         let (mut due, mut next_ms) = (Vec::new(), WHEN_TOLD);
-        for (slot, state) in &self.routing.sends.slots {
+        for (slot, state) in self.routing.sends.slots.iter() {
             match state.due_ms {
                 Some(due_ms) if due_ms <= now => due.push(*slot),
                 Some(due_ms) => next_ms = next_ms.min(due_ms),
@@ -267,7 +267,7 @@ impl Context {
         }
         let now = self.overdue_ms();
         let mut overdue = Vec::new();
-        for state in self.routing.sends.slots.values_mut() {
+        for (_, state) in self.routing.sends.slots.iter_mut() {
             for place in 0..state.queue.len() {
                 match state.queue.get_mut(place) {
                     Some(Some(kept)) if kept.deadline_ms > now => break,

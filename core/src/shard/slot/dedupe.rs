@@ -5,7 +5,7 @@
 //! widens the window that it writes into an entry by what it knows to be younger than that
 //! ([`Dedupe::window`]).
 
-use std::{collections::VecDeque, hash::Hasher};
+use std::{collections::VecDeque, hash::Hasher, hint::black_box};
 
 use hashbrown::HashTable;
 use siphasher::sip128::{Hasher128, SipHasher13};
@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use crate::{
     entry::DedupeWindow,
     id::ChannelId,
+    prefetch,
     row::{DedupeRecord, Row},
     shard::routing::Caller,
 };
@@ -176,6 +177,22 @@ impl Dedupe {
         };
         let age_ms = young.map_or(0, |entry| unix_ms.saturating_sub(entry.time_ms));
         DedupeWindow { ms: wanted.ms.max(u64::try_from(age_ms).unwrap_or(0)), ..wanted }
+    }
+
+    /// Asks for the places of these digests, ahead of their use. The table has no call for it, so this looks each up, of which the
+    /// processor does many at a time, and then asks for a neighbour of its first bucket.
+    pub(crate) fn prefetch(&self, digests: &[u128]) {
+        let hashes = digests.iter().map(|digest| Spot::hash(Spot::hint_of(*digest)));
+        for hash in hashes.clone() {
+            black_box(self.spots.find(hash, |_| black_box(true)));
+        }
+        let mask = self.spots.num_buckets().wrapping_sub(1);
+        for hash in hashes {
+            let first = usize::try_from(hash).unwrap_or(0) & mask;
+            if let Some(spot) = (first..first + 4).find_map(|place| self.spots.get_bucket(place)) {
+                prefetch::value(spot);
+            }
+        }
     }
 
     /// The first message's id and seq.

@@ -40,7 +40,7 @@ use crate::{
     entry::{Command, ConversationChange, EntryHead, NewMessage},
     envelope::{Epoch, SendTask},
     id::{ChannelId, LogId, SlotId},
-    map::{Map, Set},
+    map::{Map, Set, SlotMap},
     notice::NoticeHead,
     request::{Failure, Reply},
     row::SlotRows,
@@ -49,7 +49,7 @@ use crate::{
 /// The slots of this shard. Never knows a socket or a session.
 #[derive(Debug)]
 pub(crate) struct Slots {
-    by_id: Map<SlotId, Slot>,
+    by_id: SlotMap<Slot>,
     /// Slots whose accumulator may be flushed at the end of this step.
     dirty: Set<SlotId>,
     deltas: Deltas,
@@ -284,7 +284,7 @@ impl Slots {
     /// `proposer` must differ at each start.
     pub(crate) fn new(proposer: u64) -> Self {
         Self {
-            by_id: Map::default(),
+            by_id: SlotMap::default(),
             dirty: Set::default(),
             deltas: Deltas::default(),
             proposer,

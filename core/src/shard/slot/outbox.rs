@@ -299,7 +299,7 @@ impl Slots {
         let now = ctx.overdue_ms();
         let mut overdue = Vec::new();
         let unknown = || Outcome::Failed(Failure::Timeout);
-        for (slot, state) in &mut self.by_id {
+        for (slot, state) in self.by_id.iter_mut() {
             for proposal in state.proposals.iter_mut().filter(|p| p.deadline_ms <= now) {
                 for waiter in &mut proposal.batch.waiters {
                     let waiter = std::mem::replace(waiter, Waiter::Nobody);

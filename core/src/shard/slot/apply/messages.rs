@@ -6,15 +6,16 @@ use super::{Delivery, Gathered, Place, outbox::change_elsewhere, streams::anchor
 use crate::{
     channel_info::kind::is_pair,
     effect::Effect,
-    entry::{ConversationAction, ConversationChange, NewMessage},
+    entry::{Command, ConversationAction, ConversationChange, NewMessage},
     envelope::Part,
-    id::{ChannelId, Name, pair_of},
+    id::{ChannelId, Name, SlotId, pair_of},
     message::{Message, SharedMessage, flag},
     notice::{Notice, tell},
+    prefetch,
     row::Row,
     shard::{
         context::Context,
-        slot::{Outcome, Slots, Waiter, dedupe},
+        slot::{Batch, Outcome, Slots, Waiter, dedupe},
         store::{Channel, Store},
     },
     trace::{Action, Step},
@@ -24,6 +25,26 @@ use crate::{
 type Sent<'a> = (NewMessage, Option<Vec<Name>>, &'a Waiter);
 
 impl Slots {
+    /// Prefetches the messages of an entry, and their places among the remembered sends. Gives the digest of each command: 0 if it is
+    /// no message.
+    pub(super) fn prepare_messages(&self, slot: SlotId, batch: &Batch) -> Vec<u128> {
+        for new in batch.commands.iter().filter_map(message_of) {
+            [&new.channel.id, &new.from, &new.client_msg_no].into_iter().for_each(prefetch::shared);
+            prefetch::value(&*new.payload);
+        }
+        for waiter in &batch.waiters {
+            if let Waiter::Send(task, _) = waiter {
+                prefetch::shared(task);
+            }
+        }
+        let digest = |command| message_of(command).map_or(0, digest_of);
+        let digests: Vec<u128> = batch.commands.iter().map(digest).collect();
+        if let Some(state) = self.by_id.get(&slot) {
+            state.dedupe.prefetch(&digests);
+        }
+        digests
+    }
+
     pub(super) fn apply_message(
         &mut self,
         ctx: &mut Context,
@@ -35,7 +56,7 @@ impl Slots {
         let Some(state) = self.by_id.get_mut(&slot) else {
             return Outcome::Done;
         };
-        let (digest, other) = digests_of(&new, state.dedupe.has_plain());
+        let (digest, other) = (gathered.digest, other_digest_of(&new, state.dedupe.has_plain()));
         let original = gathered.original.take();
         let first = state.dedupe.find(digest);
         let first = first.or_else(|| state.dedupe.find(other?));
@@ -113,21 +134,37 @@ impl Slots {
     }
 }
 
-/// Under what a message is remembered, and under what else it may be found. `has_plain`: some may be remembered by their
-/// client number alone.
-fn digests_of(new: &NewMessage, has_plain: bool) -> (u128, Option<u128>) {
+fn message_of(command: &Command) -> Option<&NewMessage> {
+    if let Command::Message(new) = command {
+        Some(new)
+    } else if let Command::MessageTo { message, .. } = command {
+        Some(message)
+    } else {
+        None
+    }
+}
+
+/// Under what a message is remembered.
+fn digest_of(new: &NewMessage) -> u128 {
     // Without a client number the message id tells a repetition: it is drawn where the send is kept, once.
     if new.client_msg_no.is_empty() {
-        return (dedupe::digest_of_id(&new.channel, new.id), None);
+        return dedupe::digest_of_id(&new.channel, new.id);
     }
-    let digest = |content| dedupe::digest(&new.channel, &new.from, &new.client_msg_no, content);
+    digest_by_number(new, new.flags & flag::BY_CONTENT != 0)
+}
+
+/// Under what else it may be found. `has_plain`: some may be remembered by their client number alone.
+fn other_digest_of(new: &NewMessage, has_plain: bool) -> Option<u128> {
     // Those of before the format rose are remembered by their number alone, and a leader that has not
     // heard of it yet goes on so.
-    if new.flags & flag::BY_CONTENT != 0 {
-        (digest(Some(&new.payload)), has_plain.then(|| digest(None)))
-    } else {
-        (digest(None), Some(digest(Some(&new.payload))))
-    }
+    let is_plain = new.flags & flag::BY_CONTENT == 0;
+    let may_differ = !new.client_msg_no.is_empty() && (is_plain || has_plain);
+    may_differ.then(|| digest_by_number(new, is_plain))
+}
+
+fn digest_by_number(new: &NewMessage, has_content: bool) -> u128 {
+    let content = has_content.then_some(&*new.payload);
+    dedupe::digest(&new.channel, &new.from, &new.client_msg_no, content)
 }
 
 fn stored(new: NewMessage, seq: u64, time_ms: i64) -> Message {

@@ -61,6 +61,8 @@ struct Gathered {
     notices: Vec<NewNotice>,
     /// So many of the next commands have taken effect before.
     repeated: u32,
+    /// Under what the next command is remembered, if it is a message.
+    digest: u128,
     /// Under what the next message is remembered, too: a hook has changed it.
     original: Option<u128>,
     /// What sessions must know before the callers are answered.
@@ -248,8 +250,10 @@ impl Slots {
         let Applying { log_id, head: EntryHead { time_ms, window, .. }, batch, .. } = applying;
         let place = Place { slot, index: log_id.index, time_ms };
         let mut gathered = Gathered::with_room_for(batch.commands.len());
+        let digests = self.prepare_messages(slot, &batch);
         let waiters = batch.waiters.into_iter().chain(std::iter::repeat_with(|| Waiter::Nobody));
-        for (command, waiter) in batch.commands.into_iter().zip(waiters) {
+        for ((command, waiter), digest) in batch.commands.into_iter().zip(waiters).zip(digests) {
+            gathered.digest = digest;
             self.apply_for(ctx, store, place, (command, waiter), &mut gathered);
         }
         gather_streams(store, &mut gathered);
