@@ -156,6 +156,8 @@ async fn accept_all<A: Accept>(handle: Handle, listening: Rc<Listening>, accept:
         match listening.listener.accept().await {
             Ok((stream, peer)) => {
                 listening.is_resting.set(false);
+                // On io_uring monoio accepts without the flag.
+                sys::close_on_exec(stream.as_raw_fd());
                 // A socket for both families names IPv4 addresses as IPv6 ones.
                 let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
                 accept.accepted(&handle, stream, peer);

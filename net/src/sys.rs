@@ -54,6 +54,12 @@ pub(crate) fn end_stalled(fd: RawFd, ms: u32) {
     }
 }
 
+/// Keeps a descriptor from programs that this process starts.
+pub(crate) fn close_on_exec(fd: RawFd) {
+    // SAFETY: takes no pointer. It fails only for a descriptor that is not open.
+    unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) };
+}
+
 /// Has a socket count as readable when it holds so many bytes, or its end.
 pub(crate) fn wake_at(socket: &impl AsRawFd, size: usize) {
     let size = libc::c_int::try_from(size).unwrap_or(libc::c_int::MAX);

@@ -3,10 +3,12 @@
 use std::fs;
 use std::net::UdpSocket;
 use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 
 use jindou_net::{DriverChoice, DriverKind, allowed_cpus, probe};
+use nix::fcntl::OFlag;
 use nix::ifaddrs::getifaddrs;
 use nix::libc::{self, sock_filter};
 
@@ -149,4 +151,27 @@ fn a_node_with_a_part_of_the_machine_binds_no_shard_unless_told() {
     assert_eq!(shard, process);
     let (shard, _) = cpus_of("always");
     assert!(shard.parse::<usize>().is_ok(), "{shard}");
+}
+
+/// A plugin would keep them open, and could read them.
+#[test]
+fn no_socket_is_left_to_programs_that_the_node_starts() {
+    let node = Node::start_with(&[("WK_SHARDS", "1")]);
+    let clients = Transport::ALL.map(|way| Client::connect(&node, &format!("{way:?}"), way));
+    let process = PathBuf::from(format!("/proc/{}", node.pid()));
+    let flags_of_socket = |fd: fs::DirEntry| {
+        let to = fs::read_link(fd.path()).ok()?;
+        let is_inherited = fs::read_link(Path::new("/proc/self/fd").join(fd.file_name()))
+            .is_ok_and(|own| own == to);
+        if is_inherited || !to.to_string_lossy().starts_with("socket:") {
+            return None;
+        }
+        let info = fs::read_to_string(process.join("fdinfo").join(fd.file_name())).ok()?;
+        let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
+        i32::from_str_radix(flags.trim(), 8).ok().map(OFlag::from_bits_truncate)
+    };
+    let all: Vec<_> =
+        fs::read_dir(process.join("fd")).unwrap().flatten().filter_map(flags_of_socket).collect();
+    assert!(all.len() > clients.len(), "{all:?}");
+    assert!(all.iter().all(|flags| flags.contains(OFlag::O_CLOEXEC)), "{all:?}");
 }
