@@ -1,4 +1,7 @@
-//! Which shard is to serve a TCP connection: that of its user's slot (decision 0005).
+//! Which shard is to serve a TCP connection: the one that has its user's slot on this node, and so is the user's home
+//! while this node leads that (decision 0005).
+
+use std::task::Poll;
 
 use crate::{
     id::{ShardId, SlotId},
@@ -24,24 +27,25 @@ impl Spread {
         is_even.then_some(Self { slot_count, shard_count })
     }
 
-    /// By the first bytes of a connection; `None`: they have no whole CONNECT.
-    pub fn home_of(self, first_bytes: &mut [u8]) -> Option<ShardId> {
+    /// By the first bytes of a connection. Pending: their first packet is not whole; `None`: it is no CONNECT.
+    pub fn home_of(self, first_bytes: &mut [u8]) -> Poll<Option<ShardId>> {
         let mut inbound = Inbound::new(Transport::Tcp, true);
         let mut feed = inbound.feed(first_bytes);
-        loop {
-            match feed.next(&mut Vec::new()).ok()?? {
-                Incoming::Peer(_) => {}
-                Incoming::Frame(Frame::Connect(connect)) => {
-                    return Some(self.shard_of(connect.uid));
+        Poll::Ready(loop {
+            match feed.next(&mut Vec::new()) {
+                Ok(None) => return Poll::Pending,
+                Ok(Some(Incoming::Peer(_))) => {}
+                Ok(Some(Incoming::Frame(Frame::Connect(connect)))) => {
+                    break Some(self.shard_of(connect.uid));
                 }
-                Incoming::Rpc(Ok(RpcRequest { call: RpcCall::Connect(connect), .. })) => {
-                    return Some(self.shard_of(&connect.uid));
+                Ok(Some(Incoming::Rpc(Ok(RpcRequest {
+                    call: RpcCall::Connect(connect), ..
+                })))) => {
+                    break Some(self.shard_of(&connect.uid));
                 }
-                Incoming::Frame(_) | Incoming::Rpc(_) | Incoming::Reply(_) | Incoming::Close => {
-                    return None;
-                }
+                Ok(Some(_)) | Err(_) => break None,
             }
-        }
+        })
     }
 
     fn shard_of(self, uid: &str) -> ShardId {
@@ -59,7 +63,7 @@ mod tests {
 
     const PROXY: &[u8] = b"PROXY TCP4 192.0.2.1 192.0.2.2 1000 5100\r\n";
 
-    fn home_of(bytes: &[u8]) -> Option<ShardId> {
+    fn home_of(bytes: &[u8]) -> Poll<Option<ShardId>> {
         Spread::new(16, 4).unwrap().home_of(&mut bytes.to_vec())
     }
 
@@ -77,10 +81,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_connect_tells_nothing() {
+    fn what_is_no_connect_is_not_waited_for() {
         let ping = br#"{"method":"ping","id":"1"}"#;
-        for bytes in [&[][..], PROXY, ping, b"GET / HTTP/1.1\r\n\r\n", &encoded(&Frame::Ping)] {
-            assert_eq!(home_of(bytes), None, "{bytes:?}");
+        for bytes in [&ping[..], b"PROXY nonsense\r\n", &encoded(&Frame::Ping)] {
+            assert_eq!(home_of(bytes), Poll::Ready(None), "{bytes:?}");
         }
     }
 
@@ -92,9 +96,9 @@ mod tests {
             let home = u16::try_from(crc32fast::hash(uid.as_bytes()) % 4).unwrap();
             for connect in [&binary, json.as_bytes()] {
                 let bytes = [if is_proxied { PROXY } else { &[] }, connect].concat();
-                prop_assert_eq!(home_of(&bytes), Some(ShardId(home)));
+                prop_assert_eq!(home_of(&bytes), Poll::Ready(Some(ShardId(home))));
                 for size in 0..bytes.len() {
-                    prop_assert_eq!(home_of(bytes.split_at(size).0), None);
+                    prop_assert_eq!(home_of(bytes.split_at(size).0), Poll::Pending);
                 }
             }
         }

@@ -8,6 +8,7 @@ use std::{
     net::SocketAddr,
     os::fd::{AsRawFd as _, OwnedFd},
     sync::{Arc, OnceLock},
+    task::Poll,
     time::Duration,
 };
 
@@ -21,7 +22,7 @@ const PEEK_SIZE: usize = 4096;
 /// Connections that a shard takes over in a turn.
 const TAKE_COUNT_MAX: usize = 64;
 
-type Find = dyn Fn(&mut [u8]) -> Option<ShardId> + Send + Sync;
+type Find = dyn Fn(&mut [u8]) -> Poll<Option<ShardId>> + Send + Sync;
 
 /// The way of connections to all shards of a node. Cheap to clone.
 #[derive(Clone)]
@@ -46,12 +47,12 @@ struct Moved {
 }
 
 impl Homes {
-    /// `find` says by the first bytes of a connection which shard is to serve it; `None`: these do not tell. They are
-    /// waited for as long as `patience`.
+    /// `find` says by the first bytes of a connection which shard is to serve it; `None`: any; pending: more have to come.
+    /// They are waited for as long as `patience`.
     pub fn new(
         shard_count: u16,
         patience: Duration,
-        find: impl Fn(&mut [u8]) -> Option<ShardId> + Send + Sync + 'static,
+        find: impl Fn(&mut [u8]) -> Poll<Option<ShardId>> + Send + Sync + 'static,
     ) -> Self {
         let door = |_| {
             let (sender, receiver) = flume::unbounded();
@@ -93,7 +94,7 @@ impl Homes {
             return Some(admitted);
         };
         let Admitted { peer, permit, .. } = admitted;
-        // The door has its own receiver.
+        // The door keeps a receiver, so this cannot fail.
         let _ = door.sender.send(Moved { socket, peer, permit });
         if let Some(waker) = door.waker.get() {
             waker.wake();
@@ -107,9 +108,12 @@ impl Homes {
         loop {
             stream.readable(false).await.ok()?;
             let (size, home) = self.look(stream)?;
-            // Nothing more has come where the peer has closed.
-            if home.is_some() || size == seen || size == PEEK_SIZE {
+            if let Poll::Ready(home) = home {
                 return home;
+            }
+            // Nothing more has come where the peer has closed.
+            if size == seen || size == PEEK_SIZE {
+                return None;
             }
             seen = size;
             sys::wake_at(stream, seen + 1);
@@ -117,7 +121,7 @@ impl Homes {
     }
 
     /// How many bytes have come, and what they tell.
-    fn look(&self, stream: &TcpStream) -> Option<(usize, Option<ShardId>)> {
+    fn look(&self, stream: &TcpStream) -> Option<(usize, Poll<Option<ShardId>>)> {
         let mut bytes = [0; PEEK_SIZE];
         let size = sys::peek(stream, &mut bytes).ok()?;
         Some((size, (self.find)(bytes.get_mut(..size)?)))

@@ -8,6 +8,7 @@ use std::{
     io::Write,
     net::Shutdown,
     sync::{Arc, Mutex},
+    task::Poll,
     time::Duration,
 };
 
@@ -26,8 +27,8 @@ fn start(driver: DriverKind, admission: Admission, patience: Duration) -> (Node,
     let last = seen.clone();
     let homes = Homes::new(SHARD_COUNT, patience, move |bytes| {
         *last.lock().unwrap() = bytes.to_vec();
-        let pair = bytes.windows(2).find(|pair| pair[0] == b'>')?;
-        Some(ShardId((pair[1] - b'0').into()))
+        let pair = bytes.windows(2).find(|pair| pair[0] == b'>');
+        pair.map_or(Poll::Pending, |pair| Poll::Ready(Some(ShardId((pair[1] - b'0').into()))))
     });
     let plan = Plan { admission, homes: Some(homes), ..Plan::new(driver, SHARD_COUNT) };
     (plan.start(|_| echo), seen)

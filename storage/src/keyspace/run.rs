@@ -5,7 +5,7 @@
 //!        version u8 = 3 | size of the body u16 | body as an LZ4 block
 //! body   for each, the oldest first: size u16 | its value
 //!
-//! A run is one insert into a memtable, and is mostly large enough for a blob file, which no compaction writes again. It is
+//! A run is one insert into a memtable, and unless it is tiny it lies in a blob file, which no compaction writes again. It is
 //! compressed before the journal and the memtable get it: its messages have senders, times and the form of their payloads in common.
 //! Where runs begin and end differs between replicas, so snapshots and hashes have each message as a row of its own.
 

@@ -79,9 +79,9 @@ pub(super) struct StateStore {
     tables: Tables,
     lookups: Lookups,
     commits: Commits,
-    /// Bytes that were committed since the last [`Self::sync`]: the log keeps them.
+    /// Bytes that were committed since the last [`Self::sync`]: the log keeps them. Runs count at their full size.
     unsynced_size: u64,
-    /// Those of them that no fsync has taken yet.
+    /// Bytes of the journal that no fsync has taken yet.
     dirty_size: u64,
     database: Database,
 }

@@ -179,13 +179,14 @@ impl Dedupe {
         DedupeWindow { ms: wanted.ms.max(u64::try_from(age_ms).unwrap_or(0)), ..wanted }
     }
 
-    /// Asks for the places of these digests, ahead of their use. The table has no call for it, so this looks each up, of which the
-    /// processor does many at a time, and then asks for a neighbour of its first bucket.
-    pub(crate) fn prefetch(&self, digests: &[u128]) {
-        let hashes = digests.iter().map(|digest| Spot::hash(Spot::hint_of(*digest)));
+    /// Prefetches the parts of the table in which these digests would stand. The table has no call for it.
+    pub(crate) fn prefetch(&self, digests: impl Iterator<Item = u128> + Clone) {
+        let hashes = digests.map(|digest| Spot::hash(Spot::hint_of(digest)));
+        // Its control bytes, by lookups: the processor does many of them at a time.
         for hash in hashes.clone() {
             black_box(self.spots.find(hash, |_| black_box(true)));
         }
+        // Its buckets. Only a full one has an address, and of four in a row one mostly is.
         let mask = self.spots.num_buckets().wrapping_sub(1);
         for hash in hashes {
             let first = usize::try_from(hash).unwrap_or(0) & mask;

@@ -25,9 +25,9 @@ use crate::{
 type Sent<'a> = (NewMessage, Option<Vec<Name>>, &'a Waiter);
 
 impl Slots {
-    /// Prefetches the messages of an entry, and their places among the remembered sends. Gives the digest of each command: 0 if it is
-    /// no message.
-    pub(super) fn prepare_messages(&self, slot: SlotId, batch: &Batch) -> Vec<u128> {
+    /// Prefetches the messages of an entry, and their places among the remembered sends. Gives the digest of each command that is a
+    /// message.
+    pub(super) fn prepare_messages(&self, slot: SlotId, batch: &Batch) -> Vec<Option<u128>> {
         for new in batch.commands.iter().filter_map(message_of) {
             [&new.channel.id, &new.from, &new.client_msg_no].into_iter().for_each(prefetch::shared);
             prefetch::value(&*new.payload);
@@ -37,10 +37,10 @@ impl Slots {
                 prefetch::shared(task);
             }
         }
-        let digest = |command| message_of(command).map_or(0, digest_of);
-        let digests: Vec<u128> = batch.commands.iter().map(digest).collect();
+        let digest = |command| message_of(command).map(digest_of);
+        let digests: Vec<_> = batch.commands.iter().map(digest).collect();
         if let Some(state) = self.by_id.get(&slot) {
-            state.dedupe.prefetch(&digests);
+            state.dedupe.prefetch(digests.iter().flatten().copied());
         }
         digests
     }
@@ -56,7 +56,8 @@ impl Slots {
         let Some(state) = self.by_id.get_mut(&slot) else {
             return Outcome::Done;
         };
-        let (digest, other) = (gathered.digest, other_digest_of(&new, state.dedupe.has_plain()));
+        let digest = gathered.digest.take().unwrap_or_else(|| digest_of(&new));
+        let other = other_digest_of(&new, state.dedupe.has_plain());
         let original = gathered.original.take();
         let first = state.dedupe.find(digest);
         let first = first.or_else(|| state.dedupe.find(other?));

@@ -61,8 +61,8 @@ struct Gathered {
     notices: Vec<NewNotice>,
     /// So many of the next commands have taken effect before.
     repeated: u32,
-    /// Under what the next command is remembered, if it is a message.
-    digest: u128,
+    /// Under what the next message is remembered, if that was worked out ahead.
+    digest: Option<u128>,
     /// Under what the next message is remembered, too: a hook has changed it.
     original: Option<u128>,
     /// What sessions must know before the callers are answered.
