@@ -81,9 +81,12 @@ impl Homes {
 
     /// Hands a connection to its shard. Gives it back if it stays on this one.
     pub(crate) async fn send_home(&self, handle: &Handle, admitted: Admitted) -> Option<Admitted> {
-        let home = timeout(self.patience, self.home_of(&admitted.stream)).await.ok().flatten();
-        sys::wake_at(&admitted.stream, 1);
-        let away = home.filter(|home| *home != handle.shard());
+        let mut seen = 0;
+        let home = timeout(self.patience, self.home_of(&admitted.stream, &mut seen)).await;
+        if seen > 0 {
+            sys::wake_at(&admitted.stream, 1);
+        }
+        let away = home.ok().flatten().filter(|home| *home != handle.shard());
         let Some(door) = away.and_then(|home| self.doors.get(usize::from(home.0))) else {
             return Some(admitted);
         };
@@ -102,9 +105,9 @@ impl Homes {
         None
     }
 
-    /// Looks again whenever more has come: a gateway sends its PROXY header alone.
-    async fn home_of(&self, stream: &TcpStream) -> Option<ShardId> {
-        let mut seen = 0;
+    /// Looks again whenever more has come: a gateway sends its PROXY header alone. The socket is left to wake at more
+    /// than `seen` bytes.
+    async fn home_of(&self, stream: &TcpStream, seen: &mut usize) -> Option<ShardId> {
         loop {
             stream.readable(false).await.ok()?;
             let (size, home) = self.look(stream)?;
@@ -112,19 +115,19 @@ impl Homes {
                 return home;
             }
             // Nothing more has come where the peer has closed.
-            if size == seen || size == PEEK_SIZE {
+            if size == *seen || size >= PEEK_SIZE {
                 return None;
             }
-            seen = size;
-            sys::wake_at(stream, seen + 1);
+            *seen = size;
+            sys::wake_at(stream, size + 1);
         }
     }
 
     /// How many bytes have come, and what they tell.
     fn look(&self, stream: &TcpStream) -> Option<(usize, Poll<Option<ShardId>>)> {
-        let mut bytes = [0; PEEK_SIZE];
+        let mut bytes = Vec::with_capacity(PEEK_SIZE);
         let size = sys::peek(stream, &mut bytes).ok()?;
-        Some((size, (self.find)(bytes.get_mut(..size)?)))
+        Some((size, (self.find)(&mut bytes)))
     }
 }
 

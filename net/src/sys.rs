@@ -46,12 +46,21 @@ pub(crate) fn shutdown(fd: RawFd, direction: Direction) {
     }
 }
 
+/// Sets an option of a socket that is a number. An error leaves things as they were.
+fn set_option(fd: RawFd, level: libc::c_int, name: libc::c_int, value: impl TryInto<libc::c_int>) {
+    let value = value.try_into().unwrap_or(libc::c_int::MAX);
+    // SAFETY: the kernel reads one local number.
+    unsafe { libc::setsockopt(fd, level, name, (&raw const value).cast(), 4) };
+}
+
 /// Has the kernel end a connection whose peer takes nothing of what waits for it for so long, in ms.
 pub(crate) fn end_stalled(fd: RawFd, ms: u32) {
-    // SAFETY: the kernel reads one local number. An error leaves things as they were.
-    unsafe {
-        libc::setsockopt(fd, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, (&raw const ms).cast(), 4);
-    }
+    set_option(fd, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, ms);
+}
+
+/// Has a socket count as readable when it holds so many bytes, or its end.
+pub(crate) fn wake_at(socket: &impl AsRawFd, size: usize) {
+    set_option(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_RCVLOWAT, size);
 }
 
 /// Keeps a descriptor from programs that this process starts.
@@ -60,41 +69,29 @@ pub(crate) fn close_on_exec(fd: RawFd) {
     unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) };
 }
 
-/// Has a socket count as readable when it holds so many bytes, or its end.
-pub(crate) fn wake_at(socket: &impl AsRawFd, size: usize) {
-    let size = libc::c_int::try_from(size).unwrap_or(libc::c_int::MAX);
-    // SAFETY: the kernel reads one local number. It refuses none on a TCP socket.
-    unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            libc::SOL_SOCKET,
-            libc::SO_RCVLOWAT,
-            (&raw const size).cast(),
-            4,
-        );
-    }
-}
-
 /// Receives what has come, as far as the buffer has room, and waits for nothing.
 pub(crate) fn receive(socket: &impl AsRawFd, buffer: &mut Vec<u8>) -> io::Result<usize> {
+    receive_with(socket, buffer, libc::MSG_DONTWAIT)
+}
+
+/// The same, and leaves it in the socket.
+pub(crate) fn peek(socket: &impl AsRawFd, buffer: &mut Vec<u8>) -> io::Result<usize> {
+    receive_with(socket, buffer, libc::MSG_DONTWAIT | libc::MSG_PEEK)
+}
+
+fn receive_with(
+    socket: &impl AsRawFd,
+    buffer: &mut Vec<u8>,
+    flags: libc::c_int,
+) -> io::Result<usize> {
     let room = buffer.spare_capacity_mut();
     // SAFETY: the kernel writes into that room only, and says how much of it.
     unsafe {
-        let (begin, size) = (room.as_mut_ptr().cast(), room.len());
-        let size = libc::recv(socket.as_raw_fd(), begin, size, libc::MSG_DONTWAIT);
+        let size = libc::recv(socket.as_raw_fd(), room.as_mut_ptr().cast(), room.len(), flags);
         let size = usize::try_from(size).map_err(|_| io::Error::last_os_error())?;
         buffer.set_len(buffer.len() + size);
         Ok(size)
     }
-}
-
-/// Copies what has come, as far as there is room, and leaves it in the socket. Waits for nothing.
-pub(crate) fn peek(socket: &impl AsRawFd, room: &mut [u8]) -> io::Result<usize> {
-    let flags = libc::MSG_DONTWAIT | libc::MSG_PEEK;
-    // SAFETY: the kernel writes into that room only.
-    let size =
-        unsafe { libc::recv(socket.as_raw_fd(), room.as_mut_ptr().cast(), room.len(), flags) };
-    usize::try_from(size).map_err(|_| io::Error::last_os_error())
 }
 
 /// Sends as much as the kernel takes at once, and waits for nothing.

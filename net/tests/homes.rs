@@ -7,13 +7,18 @@ mod common;
 use std::{
     io::Write,
     net::Shutdown,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, mpsc},
     task::Poll,
     time::Duration,
 };
 
-use common::{Node, PATIENCE, Plan, check_echo, drivers, echo, is_closed, read, wait_until};
-use jindou_core::id::ShardId;
+use common::{
+    Node, PATIENCE, Plan, check_echo, connect, drivers, echo, is_closed, read, wait_until,
+};
+use jindou_core::{
+    effect::{Event, Inbox, Outbox},
+    id::ShardId,
+};
 use jindou_net::{Admission, DriverKind, Homes};
 
 const SHARD_COUNT: u16 = 3;
@@ -22,7 +27,7 @@ const SHARD_COUNT: u16 = 3;
 type Seen = Arc<Mutex<Vec<u8>>>;
 
 /// The digit behind the first `>` names the shard.
-fn start(driver: DriverKind, admission: Admission, patience: Duration) -> (Node, Seen) {
+fn plan(driver: DriverKind, admission: Admission, patience: Duration) -> (Plan, Seen) {
     let seen = Seen::default();
     let last = seen.clone();
     let homes = Homes::new(SHARD_COUNT, patience, move |bytes| {
@@ -30,7 +35,11 @@ fn start(driver: DriverKind, admission: Admission, patience: Duration) -> (Node,
         let pair = bytes.windows(2).find(|pair| pair[0] == b'>');
         pair.map_or(Poll::Pending, |pair| Poll::Ready(Some(ShardId((pair[1] - b'0').into()))))
     });
-    let plan = Plan { admission, homes: Some(homes), ..Plan::new(driver, SHARD_COUNT) };
+    (Plan { admission, homes: Some(homes), ..Plan::new(driver, SHARD_COUNT) }, seen)
+}
+
+fn start(driver: DriverKind, admission: Admission, patience: Duration) -> (Node, Seen) {
+    let (plan, seen) = plan(driver, admission, patience);
     (plan.start(|_| echo), seen)
 }
 
@@ -103,5 +112,42 @@ fn one_that_ends_meanwhile_is_answered_and_gives_its_place_back() {
             assert!(is_closed(&mut stream), "{driver:?}");
             wait_until(|| admission.count() == 0, || format!("{driver:?}: the place is kept"));
         }
+    }
+}
+
+#[test]
+fn one_that_tells_its_shard_in_a_drain_is_closed_unread() {
+    for driver in drivers() {
+        let (plan, seen) = plan(driver, Admission::new(0, 0), 2 * PATIENCE);
+        let (drains, drained) = mpsc::channel();
+        let mut node = plan.start(|_| {
+            move |now, inbox: &mut Inbox, outbox: &mut Outbox| {
+                if inbox.events.iter().any(|event| matches!(event, Event::Drain)) {
+                    drains.send(()).unwrap();
+                }
+                echo(now, inbox, outbox)
+            }
+        });
+        // A request under way keeps the drain from ending.
+        let mut busy = connect(node.http);
+        let head =
+            "POST / HTTP/1.1\r\nhost: t\r\ncontent-length: 1\r\nexpect: 100-continue\r\n\r\n";
+        busy.write_all(head.as_bytes()).unwrap();
+        assert_eq!(read(&mut busy, 12), b"HTTP/1.1 100");
+        let mut streams = ["a", "b", "c"].map(|first| {
+            let mut stream = node.connect();
+            stream.write_all(first.as_bytes()).unwrap();
+            wait_until(|| *seen.lock().unwrap() == first.as_bytes(), || format!("{driver:?}"));
+            stream
+        });
+        let shards = node.shards.take().unwrap();
+        shards.stop().drain();
+        (0..SHARD_COUNT).for_each(|_| drained.recv_timeout(PATIENCE).unwrap());
+        for (shard, stream) in streams.iter_mut().enumerate() {
+            write!(stream, ">{shard}").unwrap();
+            assert!(is_closed(stream), "{driver:?}, shard {shard}");
+        }
+        drop(busy);
+        shards.wait().unwrap();
     }
 }
