@@ -11,6 +11,8 @@
 
 use std::ops::{Range, RangeInclusive};
 
+use lz4_flex::block;
+
 use super::message::{NAME, split_key};
 use crate::{
     codec::{Cursor, Writer},
@@ -49,15 +51,20 @@ pub(crate) fn encode<'a>(
 
 fn compress(body: &[u8]) -> Option<Vec<u8>> {
     let size = body.len().try_into().ok()?;
-    let block = lz4_flex::block::compress(body);
-    Some(Writer::with_capacity(3 + block.len()).u8(COMPRESSED).u16(size).bytes(&block).done())
+    let room = block::get_maximum_output_size(body.len());
+    let mut run = Writer::with_capacity(3 + room).u8(COMPRESSED).u16(size).done();
+    let start = run.len();
+    run.resize(start + room, 0);
+    let block_size = block::compress_into(body, run.get_mut(start..)?).ok()?;
+    run.truncate(start + block_size);
+    Some(run)
 }
 
 /// What stands behind the version.
 fn decompress(value: &[u8]) -> Option<Vec<u8>> {
     let mut value = Cursor::new(value);
     let size = usize::from(value.u16()?);
-    lz4_flex::block::decompress(value.rest(), size).ok().filter(|body| body.len() == size)
+    block::decompress(value.rest(), size).ok().filter(|body| body.len() == size)
 }
 
 /// The messages of a run.

@@ -11,7 +11,8 @@ use rustix::process::{Pid, getpriority_process};
 
 use super::*;
 use crate::{
-    Completion, StateLane, StateStorage, completions, keyspace,
+    Completion, StateLane, StateStorage, completions,
+    keyspace::{self, message},
     state::{chunk::ChunkWriter, pending::Handed},
     wait,
 };
@@ -139,6 +140,23 @@ fn rows_go_to_the_disk_ahead_of_their_sync_unless_the_lane_is_behind() {
         assert_eq!(desk.writer.store.dirty_size() >= 1 << 20, stays_dirty);
         assert!(!desk.writer.unsynced.is_empty(), "the log keeps them");
     }
+}
+
+/// The log has them uncompressed, and forgets them at a sync.
+#[test]
+fn compressed_runs_count_at_their_full_size_for_a_sync() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut desk = Desk::open(dir.path());
+    // However slow the machine is.
+    desk.writer.sync_interval = Duration::from_hours(1);
+    let (channel, value) = (ChannelId::new("g", 2), [&[1][..], &[0; 1_000]].concat());
+    let row = |seq| Row::Message(message::decode(&channel, seq, &value).unwrap());
+    desk.persist(OTHER, (1..=100).map(row).collect());
+    desk.writer.commit_at = Some(Instant::now());
+    assert!(desk.writer.turn());
+    let store = &desk.writer.store;
+    assert!(store.dirty_size() < 10_000, "{}", store.dirty_size());
+    assert!(store.unsynced_size() > 100_000, "{}", store.unsynced_size());
 }
 
 /// The names of this process's threads, and how nice they are.
