@@ -14,9 +14,9 @@ use std::{
     time::Duration,
 };
 
-use fjall::{AbstractTree as _, Keyspace};
+use fjall::{AbstractTree as _, Database, Keyspace};
 
-use crate::journal::Trash;
+use crate::{journal::Trash, merger::Merger};
 
 /// A keyspace and the size at which its memtable is sealed.
 #[derive(Clone)]
@@ -56,19 +56,19 @@ struct Room {
     sealed_at: Vec<u64>,
     written: u64,
     trash: Trash,
+    merger: Merger,
     failed: bool,
 }
 
 impl Janitor {
     pub(crate) fn start(
         name: &str,
-        database: &Path,
+        (database, path): (&Database, &Path),
         keyspaces: Vec<Watched>,
         rest: Duration,
     ) -> std::io::Result<Self> {
         let (pokes, inbox) = flume::unbounded::<u64>();
-        let (sealed_at, trash) = (vec![0; keyspaces.len()], Trash::new(database));
-        let mut room = Room { keyspaces, sealed_at, written: 0, trash, failed: false };
+        let mut room = Room::new(database, path, keyspaces);
         let thread = Builder::new().name(format!("{name}-janitor")).spawn(move || {
             // After a start everything is in tables.
             let mut pause = None;
@@ -94,6 +94,7 @@ impl Janitor {
                     }
                     Err(flume::RecvTimeoutError::Disconnected) => break,
                 }
+                room.merger.look(room.keyspaces.iter().map(|watched| &watched.keyspace));
             }
         })?;
         Ok(Self { pokes: Some(pokes), unreported: AtomicU64::new(0), thread: Some(thread) })
@@ -112,6 +113,11 @@ impl Janitor {
 }
 
 impl Room {
+    fn new(database: &Database, path: &Path, keyspaces: Vec<Watched>) -> Self {
+        let (sealed_at, merger) = (vec![0; keyspaces.len()], Merger::new(database.clone()));
+        Self { keyspaces, sealed_at, written: 0, trash: Trash::new(path), merger, failed: false }
+    }
+
     /// Seals what has grown too large. Each flush takes a thread, and several at once would leave a shard on the same core
     /// little of it: while one is under way others wait, until they are larger by a quarter.
     fn clean(&mut self) {
@@ -194,7 +200,7 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use std::time::Instant;
 
-    use fjall::{Database, KeyspaceCreateOptions};
+    use fjall::KeyspaceCreateOptions;
 
     use super::*;
 
@@ -207,8 +213,7 @@ mod tests {
             keyspace.insert([0], vec![0; size]).unwrap();
             Watched { keyspace, memtable_size_max: 100_000 }
         });
-        let (keyspaces, trash) = (watched.to_vec(), Trash::new(dir.path()));
-        let mut room = Room { keyspaces, sealed_at: vec![0; 3], written: 0, trash, failed: false };
+        let mut room = Room::new(&database, dir.path(), watched.to_vec());
         let sealed =
             || watched.each_ref().map(|one| one.keyspace.tree.active_memtable().size() == 0);
         room.clean();
@@ -234,7 +239,8 @@ mod tests {
         let watched =
             all.map(|keyspace| Watched { keyspace: keyspace.clone(), memtable_size_max: 64 << 20 });
         let rest = Duration::from_millis(50);
-        let janitor = Janitor::start("test", dir.path(), watched.to_vec(), rest).unwrap();
+        let janitor =
+            Janitor::start("test", (&database, dir.path()), watched.to_vec(), rest).unwrap();
         let end = Instant::now() + Duration::from_secs(20);
         // The second time there are tables already, and nothing else has fjall look through its versions.
         for _ in 0..2 {

@@ -64,6 +64,7 @@ mod keyspace;
 pub mod log;
 mod manifest;
 pub mod memory;
+mod merger;
 mod scan;
 pub mod state;
 mod storage;

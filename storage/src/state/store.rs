@@ -135,7 +135,7 @@ impl StateStore {
             keyspace: keyspace.clone(),
             memtable_size_max: options.memtable_size_max / 4,
         }));
-        let janitor = Janitor::start("state", &options.path, watched, options.rest)
+        let janitor = Janitor::start("state", (&database, &options.path), watched, options.rest)
             .map_err(|source| OpenError::Thread { source })?;
         let view = database.snapshot();
         let lookups =

@@ -1,0 +1,229 @@
+//! Merges the small new tables of a keyspace with each other, so that fjall merges them with the old ones less often.
+//!
+//! fjall merges every four flushes with all that they overlap in the next level, up to 256 MiB, however small they are.
+//! Most are small: they hold pointers into blob files, or were sealed for a journal's sake. And they overlap everything,
+//! since each channel grows at its own place. So three become one before the fourth comes, while that is the cheaper way.
+
+use std::{
+    sync::Arc,
+    thread::{Builder, JoinHandle},
+};
+
+use fjall::{AbstractTree as _, Database, Keyspace};
+use lsm_tree::compaction::PullDown;
+
+/// One less than fjall waits for. With so many it leaves level 0 alone, unless no two of them overlap.
+const TABLE_COUNT: usize = 3;
+/// Bytes of a merge. A flush of the same keyspace waits for its end.
+const SIZE_MAX: u64 = 16 << 20;
+
+/// Merges one keyspace at a time, on a thread that ends with the merge. Waits for that when dropped.
+pub(crate) struct Merger {
+    database: Database,
+    running: Option<JoinHandle<lsm_tree::Result<()>>>,
+    /// From then on all is left to fjall, which tells the lane of a disk that fails.
+    has_failed: bool,
+}
+
+impl Merger {
+    pub(crate) const fn new(database: Database) -> Self {
+        Self { database, running: None, has_failed: false }
+    }
+
+    /// Begins a merge for the first of these for which it pays, unless one is under way.
+    pub(crate) fn look<'a>(&mut self, mut keyspaces: impl Iterator<Item = &'a Keyspace>) {
+        if self.running.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.wait();
+            if !self.has_failed
+                && let Some(keyspace) = keyspaces.find(|keyspace| is_due(keyspace))
+            {
+                let (database, keyspace) = (self.database.clone(), keyspace.clone());
+                let thread = Builder::new().name("state-merger".into());
+                // Without a thread the next look tries again.
+                self.running = thread.spawn(move || merge(&database, &keyspace)).ok();
+            }
+        }
+    }
+
+    fn wait(&mut self) {
+        match self.running.take().map(JoinHandle::join) {
+            None | Some(Ok(Ok(()))) => return,
+            Some(Ok(Err(e))) => tracing::error!("merging small tables: {e}"),
+            Some(Err(_)) => {}
+        }
+        self.has_failed = true;
+    }
+}
+
+impl Drop for Merger {
+    fn drop(&mut self) {
+        self.wait();
+    }
+}
+
+fn merge(database: &Database, keyspace: &Keyspace) -> lsm_tree::Result<()> {
+    // The merged table is put first, as the newest. A table that was flushed meanwhile would be hidden by older values.
+    let _no_flush = keyspace.tree.get_flush_lock();
+    if !is_due(keyspace) {
+        return Ok(());
+    }
+    let unseen_seqno = database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+    keyspace.tree.compact(Arc::new(PullDown(0, 0)), unseen_seqno)
+}
+
+fn is_due(keyspace: &Keyspace) -> bool {
+    let version = keyspace.tree.current_version();
+    let new = version.l0();
+    if new.table_count() != TABLE_COUNT || new.is_disjoint() {
+        return false;
+    }
+    let range = new.aggregate_key_range();
+    let next = version.iter_levels().skip(1).find(|level| !level.is_empty());
+    let runs = next.into_iter().flat_map(|level| level.iter());
+    let overlapped = runs.flat_map(|run| run.get_overlapping(&range));
+    let sizes = new.iter().flat_map(|run| run.iter()).map(|table| table.metadata.file_size);
+    pays(
+        new.size(),
+        sizes.max().unwrap_or(0),
+        overlapped.map(|table| table.metadata.file_size).sum(),
+    )
+}
+
+/// The largest table has grown by merges, each of which added about as much as the others are. They go on until they have
+/// written half as much in all as the merge with the next level does.
+fn pays(size: u64, largest_size: u64, next_size: u64) -> bool {
+    size <= SIZE_MAX && size * size <= (size - largest_size).saturating_mul(next_size)
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use std::{collections::BTreeMap, fs, path::Path, thread};
+
+    use fjall::{KeyspaceCreateOptions, KvSeparationOptions, Readable as _};
+
+    use super::*;
+
+    const KEY_COUNT: u32 = 20_000;
+
+    /// Bytes that are written for each that is flushed, beside a next level of this size.
+    fn amplification(flush_size: u64, next_size: u64) -> u64 {
+        let (mut merged, mut written) = (flush_size, 0);
+        while pays(merged + 2 * flush_size, merged, next_size) {
+            merged += 2 * flush_size;
+            written += merged;
+        }
+        let flushed = merged + 3 * flush_size;
+        (written + flushed + next_size) / flushed
+    }
+
+    #[test]
+    fn small_flushes_cost_less_and_large_ones_no_more() {
+        // Without merges: 257, 17, 9 and 2.
+        let cases = [(1, 1024), (1, 64), (32, 1024), (1, 4)];
+        let found = cases.map(|(flush, next)| amplification(flush << 18, next << 18));
+        assert_eq!(found, [33, 8, 9, 2]);
+    }
+
+    /// A keyspace with many old rows, some of them in blob files, and all that it should hold.
+    struct Grown {
+        database: Database,
+        keyspace: Keyspace,
+        rows: BTreeMap<u32, Vec<u8>>,
+    }
+
+    impl Grown {
+        fn open(path: &Path) -> (Database, Keyspace) {
+            let database = Database::builder(path).worker_threads(3).open().unwrap();
+            let separation = KvSeparationOptions::default().separation_threshold(100);
+            let options = || KeyspaceCreateOptions::default().with_kv_separation(Some(separation));
+            let keyspace = database.keyspace("rows", options).unwrap();
+            (database, keyspace)
+        }
+
+        fn new(path: &Path) -> Self {
+            let (database, keyspace) = Self::open(path);
+            let mut this = Self { database, keyspace, rows: BTreeMap::new() };
+            (0..KEY_COUNT).for_each(|key| this.insert(key, vec![0; 50]));
+            this.keyspace.rotate_memtable_and_wait().unwrap();
+            this.keyspace.major_compact().unwrap();
+            this
+        }
+
+        fn insert(&mut self, key: u32, value: Vec<u8>) {
+            self.keyspace.insert(key.to_be_bytes(), &value).unwrap();
+            self.rows.insert(key, value);
+        }
+
+        /// Replaces the first and the last row, and removes one between them.
+        fn change(&mut self, round: u8) {
+            self.insert(0, vec![round; 10]);
+            self.insert(KEY_COUNT - 1, vec![round; 500]);
+            let gone = u32::from(round) * 50;
+            self.keyspace.remove(gone.to_be_bytes()).unwrap();
+            self.rows.remove(&gone);
+        }
+
+        fn flush(&mut self, round: u8) {
+            self.change(round);
+            self.keyspace.rotate_memtable_and_wait().unwrap();
+        }
+
+        fn check(&self) {
+            for key in (0..KEY_COUNT).step_by(50).chain([KEY_COUNT - 1]) {
+                let found = self.keyspace.get(key.to_be_bytes()).unwrap();
+                assert_eq!(found.as_deref(), self.rows.get(&key).map(Vec::as_slice), "{key}");
+            }
+        }
+    }
+
+    #[test]
+    fn three_tables_become_one_with_the_same_rows_also_for_a_snapshot_and_after_a_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut grown = Grown::new(dir.path());
+        let mut merger = Merger::new(grown.database.clone());
+        grown.flush(1);
+        let snapshot = grown.database.snapshot();
+        for (round, table_count) in (2..).zip([2, 1, 2, 1, 2, 1]) {
+            grown.flush(round);
+            merger.look([&grown.keyspace].into_iter());
+            merger.wait();
+            assert_eq!(grown.keyspace.tree.level_table_count(0), Some(table_count), "{round}");
+            grown.check();
+        }
+        assert_eq!(snapshot.get(&grown.keyspace, [0; 4]).unwrap().unwrap(), [1; 10]);
+        assert_eq!(grown.keyspace.len().unwrap(), grown.rows.len());
+
+        let Grown { database, keyspace, rows } = grown;
+        drop((merger, snapshot, keyspace, database));
+        let (database, keyspace) = Grown::open(dir.path());
+        Grown { database, keyspace, rows }.check();
+    }
+
+    #[test]
+    fn a_flush_beside_a_merge_stays_the_newest() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut grown = Grown::new(dir.path());
+        let mut merger = Merger::new(grown.database.clone());
+        for round in 1..=3 {
+            // So many that the merge takes longer than the next flush.
+            (0..KEY_COUNT).step_by(8).for_each(|key| grown.insert(key, vec![round]));
+            grown.flush(round);
+        }
+        let tables = grown.keyspace.path().join("tables");
+        let last_id = || {
+            let names = fs::read_dir(&tables).unwrap().map(|file| file.unwrap().file_name());
+            names.map(|name| name.to_str().unwrap().parse::<u64>().unwrap()).max()
+        };
+        let before = last_id();
+        grown.change(4);
+        merger.look([&grown.keyspace].into_iter());
+        while last_id() == before && !merger.running.as_ref().unwrap().is_finished() {
+            thread::yield_now();
+        }
+        grown.keyspace.rotate_memtable_and_wait().unwrap();
+        merger.wait();
+        assert_eq!(grown.keyspace.tree.level_table_count(0), Some(2));
+        grown.check();
+    }
+}
