@@ -56,7 +56,7 @@ impl Slots {
         let Some(state) = self.by_id.get_mut(&slot) else {
             return Outcome::Done;
         };
-        let digest = gathered.digest;
+        let digest = gathered.digest.take().unwrap_or_else(|| digest_of(&new));
         let other = other_digest_of(&new, state.dedupe.has_plain());
         let original = gathered.original.take();
         let first = state.dedupe.find(digest);

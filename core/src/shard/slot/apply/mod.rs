@@ -61,8 +61,8 @@ struct Gathered {
     notices: Vec<NewNotice>,
     /// So many of the next commands have taken effect before.
     repeated: u32,
-    /// Under what the next message is remembered.
-    digest: u128,
+    /// Under what the next message is remembered, if that was worked out ahead.
+    digest: Option<u128>,
     /// Under what the next message is remembered, too: a hook has changed it.
     original: Option<u128>,
     /// What sessions must know before the callers are answered.
@@ -253,7 +253,7 @@ impl Slots {
         let digests = self.prepare_messages(slot, &batch);
         let waiters = batch.waiters.into_iter().chain(std::iter::repeat_with(|| Waiter::Nobody));
         for ((command, waiter), digest) in batch.commands.into_iter().zip(waiters).zip(digests) {
-            gathered.digest = digest.unwrap_or_default();
+            gathered.digest = digest;
             self.apply_for(ctx, store, place, (command, waiter), &mut gathered);
         }
         gather_streams(store, &mut gathered);
