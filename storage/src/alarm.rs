@@ -29,6 +29,12 @@ impl Alarm {
         Self(Arc::new(Inner { database, path, on_fatal, raised }))
     }
 
+    /// For a test in which nothing fails.
+    #[cfg(test)]
+    pub(crate) fn panicking() -> Self {
+        Self::new("test", Path::new("."), Arc::new(|e| panic!("{e}")))
+    }
+
     /// Something failed for good. The first time the node is told; what it was told comes back.
     pub(crate) fn raise(&self, reason: &str) -> StorageError {
         let Inner { database, path, on_fatal, raised } = &*self.0;

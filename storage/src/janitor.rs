@@ -5,7 +5,7 @@
 //! writers, and with it they can block for good (measured with one worker; upstream says more
 //! don't rule it out). So fjall's own limit is switched off (`max_memtable_size` is the largest
 //! number) and the size is watched here. It is a thread of its own because sealing also deletes
-//! journals that are no longer needed, and a lane must not wait for that.
+//! journals that are no longer needed, and a lane must not wait for that. It also has the [`Merger`] look at what is flushed.
 
 use std::{
     path::Path,
@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use fjall::{AbstractTree as _, Database, Keyspace};
+use fjall::{AbstractTree as _, Keyspace};
 
 use crate::{journal::Trash, merger::Merger};
 
@@ -56,19 +56,20 @@ struct Room {
     sealed_at: Vec<u64>,
     written: u64,
     trash: Trash,
-    merger: Merger,
     failed: bool,
 }
 
 impl Janitor {
     pub(crate) fn start(
         name: &str,
-        (database, path): (&Database, &Path),
+        database: &Path,
         keyspaces: Vec<Watched>,
+        mut merger: Merger,
         rest: Duration,
     ) -> std::io::Result<Self> {
         let (pokes, inbox) = flume::unbounded::<u64>();
-        let mut room = Room::new(database, path, keyspaces);
+        let (sealed_at, trash) = (vec![0; keyspaces.len()], Trash::new(database));
+        let mut room = Room { keyspaces, sealed_at, written: 0, trash, failed: false };
         let thread = Builder::new().name(format!("{name}-janitor")).spawn(move || {
             // After a start everything is in tables.
             let mut pause = None;
@@ -94,7 +95,7 @@ impl Janitor {
                     }
                     Err(flume::RecvTimeoutError::Disconnected) => break,
                 }
-                room.merger.look(room.keyspaces.iter().map(|watched| &watched.keyspace));
+                merger.look(room.keyspaces.iter().map(|watched| &watched.keyspace));
             }
         })?;
         Ok(Self { pokes: Some(pokes), unreported: AtomicU64::new(0), thread: Some(thread) })
@@ -113,11 +114,6 @@ impl Janitor {
 }
 
 impl Room {
-    fn new(database: &Database, path: &Path, keyspaces: Vec<Watched>) -> Self {
-        let (sealed_at, merger) = (vec![0; keyspaces.len()], Merger::new(database.clone()));
-        Self { keyspaces, sealed_at, written: 0, trash: Trash::new(path), merger, failed: false }
-    }
-
     /// Seals what has grown too large. Each flush takes a thread, and several at once would leave a shard on the same core
     /// little of it: while one is under way others wait, until they are larger by a quarter.
     fn clean(&mut self) {
@@ -200,9 +196,10 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use std::time::Instant;
 
-    use fjall::KeyspaceCreateOptions;
+    use fjall::{Database, KeyspaceCreateOptions};
 
     use super::*;
+    use crate::alarm::Alarm;
 
     #[test]
     fn beside_a_flush_only_what_is_much_too_large_is_sealed() {
@@ -213,7 +210,8 @@ mod tests {
             keyspace.insert([0], vec![0; size]).unwrap();
             Watched { keyspace, memtable_size_max: 100_000 }
         });
-        let mut room = Room::new(&database, dir.path(), watched.to_vec());
+        let (keyspaces, trash) = (watched.to_vec(), Trash::new(dir.path()));
+        let mut room = Room { keyspaces, sealed_at: vec![0; 3], written: 0, trash, failed: false };
         let sealed =
             || watched.each_ref().map(|one| one.keyspace.tree.active_memtable().size() == 0);
         room.clean();
@@ -239,8 +237,8 @@ mod tests {
         let watched =
             all.map(|keyspace| Watched { keyspace: keyspace.clone(), memtable_size_max: 64 << 20 });
         let rest = Duration::from_millis(50);
-        let janitor =
-            Janitor::start("test", (&database, dir.path()), watched.to_vec(), rest).unwrap();
+        let merger = Merger::new(database.clone(), Alarm::panicking());
+        let janitor = Janitor::start("test", dir.path(), watched.to_vec(), merger, rest).unwrap();
         let end = Instant::now() + Duration::from_secs(20);
         // The second time there are tables already, and nothing else has fjall look through its versions.
         for _ in 0..2 {

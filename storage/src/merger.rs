@@ -3,6 +3,8 @@
 //! fjall merges every four flushes with all that they overlap in the next level, up to 256 MiB, however small they are.
 //! Most are small: they hold pointers into blob files, or were sealed for a journal's sake. And they overlap everything,
 //! since each channel grows at its own place. So three become one before the fourth comes, while that is the cheaper way.
+//!
+//! lsm-tree takes no strategy of ours, and has `PullDown` for its tests only. Read that and `Leveled` again with each new version.
 
 use std::{
     sync::Arc,
@@ -12,46 +14,50 @@ use std::{
 use fjall::{AbstractTree as _, Database, Keyspace};
 use lsm_tree::compaction::PullDown;
 
-/// One less than fjall waits for. With so many it leaves level 0 alone, unless no two of them overlap.
+use crate::alarm::Alarm;
+
+/// Must be less than fjall waits for. It then leaves the tables alone, unless no two of them overlap: `PullDown` does not
+/// look whether another compaction has them.
 const TABLE_COUNT: usize = 3;
-/// Bytes of a merge. A flush of the same keyspace waits for its end.
+/// Bytes of the tables of a merge. A flush of the same keyspace waits for its end.
 const SIZE_MAX: u64 = 16 << 20;
 
 /// Merges one keyspace at a time, on a thread that ends with the merge. Waits for that when dropped.
 pub(crate) struct Merger {
     database: Database,
-    running: Option<JoinHandle<lsm_tree::Result<()>>>,
-    /// From then on all is left to fjall, which tells the lane of a disk that fails.
-    has_failed: bool,
+    /// A merge that fails ends the node, as one of fjall's does.
+    alarm: Alarm,
+    running: Option<JoinHandle<()>>,
 }
 
 impl Merger {
-    pub(crate) const fn new(database: Database) -> Self {
-        Self { database, running: None, has_failed: false }
+    pub(crate) const fn new(database: Database, alarm: Alarm) -> Self {
+        Self { database, alarm, running: None }
     }
 
     /// Begins a merge for the first of these for which it pays, unless one is under way.
     pub(crate) fn look<'a>(&mut self, mut keyspaces: impl Iterator<Item = &'a Keyspace>) {
-        if self.running.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.wait();
-            if !self.has_failed
-                && let Some(keyspace) = keyspaces.find(|keyspace| is_due(keyspace))
-            {
-                let (database, keyspace) = (self.database.clone(), keyspace.clone());
-                let thread = Builder::new().name("state-merger".into());
-                // Without a thread the next look tries again.
-                self.running = thread.spawn(move || merge(&database, &keyspace)).ok();
-            }
+        let is_free = self.running.as_ref().is_none_or(JoinHandle::is_finished);
+        if is_free
+            && self.alarm.raised().is_none()
+            && let Some(keyspace) = keyspaces.find(|keyspace| is_due(keyspace))
+        {
+            let (database, alarm, keyspace) =
+                (self.database.clone(), self.alarm.clone(), keyspace.clone());
+            let work = move || {
+                if let Err(e) = merge(&database, &keyspace) {
+                    alarm.raise(&format!("merging tables of {}: {e}", &**keyspace.name()));
+                }
+            };
+            // Without a thread the next look tries again.
+            self.running = Builder::new().name("state-merger".into()).spawn(work).ok();
         }
     }
 
     fn wait(&mut self) {
-        match self.running.take().map(JoinHandle::join) {
-            None | Some(Ok(Ok(()))) => return,
-            Some(Ok(Err(e))) => tracing::error!("merging small tables: {e}"),
-            Some(Err(_)) => {}
+        if let Some(thread) = self.running.take() {
+            let _ = thread.join();
         }
-        self.has_failed = true;
     }
 }
 
@@ -61,14 +67,15 @@ impl Drop for Merger {
     }
 }
 
+/// The new table is made like those of the last level: compressed, and with its index and filter in the block cache.
 fn merge(database: &Database, keyspace: &Keyspace) -> lsm_tree::Result<()> {
     // The merged table is put first, as the newest. A table that was flushed meanwhile would be hidden by older values.
     let _no_flush = keyspace.tree.get_flush_lock();
     if !is_due(keyspace) {
         return Ok(());
     }
-    let unseen_seqno = database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-    keyspace.tree.compact(Arc::new(PullDown(0, 0)), unseen_seqno)
+    let gc_watermark = database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+    keyspace.tree.compact(Arc::new(PullDown(0, 0)), gc_watermark)
 }
 
 fn is_due(keyspace: &Keyspace) -> bool {
@@ -89,24 +96,29 @@ fn is_due(keyspace: &Keyspace) -> bool {
     )
 }
 
-/// The largest table has grown by merges, each of which added about as much as the others are. They go on until they have
-/// written half as much in all as the merge with the next level does.
+/// Merges that each add as much as this one have written `size² / (2 × added)` by now. They go on until that is half of
+/// what the merge with the next level writes.
 fn pays(size: u64, largest_size: u64, next_size: u64) -> bool {
-    size <= SIZE_MAX && size * size <= (size - largest_size).saturating_mul(next_size)
+    let added = size - largest_size;
+    size <= SIZE_MAX && size * size <= added.saturating_mul(next_size)
 }
 
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
-    use std::{collections::BTreeMap, fs, path::Path, thread};
+    use std::{collections::BTreeMap, fs, path::Path, thread, time::Duration};
 
     use fjall::{KeyspaceCreateOptions, KvSeparationOptions, Readable as _};
 
     use super::*;
+    use crate::{
+        error::StorageError,
+        janitor::{Janitor, Watched},
+    };
 
     const KEY_COUNT: u32 = 20_000;
 
-    /// Bytes that are written for each that is flushed, beside a next level of this size.
+    /// By calculation: bytes that are written for each that is flushed, beside a next level of this size.
     fn amplification(flush_size: u64, next_size: u64) -> u64 {
         let (mut merged, mut written) = (flush_size, 0);
         while pays(merged + 2 * flush_size, merged, next_size) {
@@ -181,7 +193,7 @@ mod tests {
     fn three_tables_become_one_with_the_same_rows_also_for_a_snapshot_and_after_a_start() {
         let dir = tempfile::tempdir().unwrap();
         let mut grown = Grown::new(dir.path());
-        let mut merger = Merger::new(grown.database.clone());
+        let mut merger = Merger::new(grown.database.clone(), Alarm::panicking());
         grown.flush(1);
         let snapshot = grown.database.snapshot();
         for (round, table_count) in (2..).zip([2, 1, 2, 1, 2, 1]) {
@@ -204,7 +216,7 @@ mod tests {
     fn a_flush_beside_a_merge_stays_the_newest() {
         let dir = tempfile::tempdir().unwrap();
         let mut grown = Grown::new(dir.path());
-        let mut merger = Merger::new(grown.database.clone());
+        let mut merger = Merger::new(grown.database.clone(), Alarm::panicking());
         for round in 1..=3 {
             // So many that the merge takes longer than the next flush.
             (0..KEY_COUNT).step_by(8).for_each(|key| grown.insert(key, vec![round]));
@@ -225,5 +237,21 @@ mod tests {
         merger.wait();
         assert_eq!(grown.keyspace.tree.level_table_count(0), Some(2));
         grown.check();
+    }
+
+    #[test]
+    fn the_janitor_has_it_merge_and_a_failure_is_final() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut grown = Grown::new(dir.path());
+        (1..=3).for_each(|round| grown.flush(round));
+        fs::remove_dir_all(grown.keyspace.path().join("tables")).unwrap();
+        let (told, failures) = flume::unbounded();
+        let on_fatal = Arc::new(move |e: &StorageError| told.send(format!("{e}")).unwrap());
+        let merger = Merger::new(grown.database, Alarm::new("state", dir.path(), on_fatal));
+        let watched = vec![Watched { keyspace: grown.keyspace, memtable_size_max: u64::MAX }];
+        let janitor = Janitor::start("test", dir.path(), watched, merger, Duration::ZERO).unwrap();
+        janitor.wrote(1 << 20);
+        let failure = failures.recv_timeout(Duration::from_secs(20)).unwrap();
+        assert!(failure.contains("merging tables of rows"), "{failure}");
     }
 }

@@ -298,8 +298,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        MemoryState, Outcome, StateLane, StateOptions, StateStorage, state::chunk::ChunkWriter,
-        wait,
+        MemoryState, Outcome, StateLane, StateOptions, StateStorage, alarm::Alarm,
+        state::chunk::ChunkWriter, wait,
     };
 
     const SLOT: SlotId = SlotId(2);
@@ -354,7 +354,7 @@ mod tests {
     /// Receives a snapshot, replaces rows in so many steps and stops there, as a crash would. Without
     /// steps the last chunk was taken, and the end was not heard.
     fn interrupted(path: &Path, steps: usize) {
-        let mut store = StateStore::open(&options(path)).unwrap();
+        let mut store = StateStore::open(&options(path), Alarm::panicking()).unwrap();
         let mut installs = Installs::open(&path.join("install"), &store).unwrap();
         installs.begin(SLOT).unwrap();
         for chunk in chunks(7) {
@@ -387,7 +387,7 @@ mod tests {
     #[test]
     fn a_snapshot_that_does_not_fit_is_refused_until_there_is_room() {
         let dir = tempfile::tempdir().unwrap();
-        let store = StateStore::open(&options(dir.path())).unwrap();
+        let store = StateStore::open(&options(dir.path()), Alarm::panicking()).unwrap();
         let path = dir.path().join("install");
         let mut installs = Installs::open(&path, &store).unwrap();
         let free = Arc::new(AtomicU64::new(0));
@@ -418,7 +418,7 @@ mod tests {
     #[test]
     fn a_snapshot_that_nobody_goes_on_sending_leaves_its_room_to_others() {
         let dir = tempfile::tempdir().unwrap();
-        let store = StateStore::open(&options(dir.path())).unwrap();
+        let store = StateStore::open(&options(dir.path()), Alarm::panicking()).unwrap();
         let mut installs = Installs::open(&dir.path().join("install"), &store).unwrap();
         let here = |installs: &Installs| {
             let files = fs::read_dir(&installs.path).unwrap().count();

@@ -227,6 +227,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::alarm::Alarm;
     use crate::state::{
         StateOptions,
         pending::{Handed, Pending},
@@ -271,7 +272,7 @@ mod tests {
             new_hints_max: 1_000,
             ..StateOptions::new(dir.path().join("state"), dir.path().join("install"))
         };
-        let mut store = StateStore::open(&options).unwrap();
+        let mut store = StateStore::open(&options, Alarm::panicking()).unwrap();
         let (applied, rows) = (LogId::default(), (1..=MESSAGE_COUNT).map(message).collect());
         let mut pending = Pending::default();
         pending.add(Handed::new(Persist { slot: SLOT, applied, rows })).unwrap();
@@ -280,7 +281,7 @@ mod tests {
             // What says that all have been made is written last.
             store.tables().lookups.new.remove(lookup::COMPLETE).unwrap();
             drop(store);
-            store = StateStore::open(&options).unwrap();
+            store = StateStore::open(&options, Alarm::panicking()).unwrap();
             assert_eq!(hint_count(&store) as u64, 2 * MESSAGE_COUNT);
         }
     }

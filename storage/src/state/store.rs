@@ -17,11 +17,13 @@ use super::{
     pending::Pending,
 };
 use crate::{
+    alarm::Alarm,
     database::{self, STATE_WORKER_COUNT},
     error::{OpenError, StorageError, read_error},
     janitor::{Janitor, Watched},
     journal::Unsynced,
     keyspace::{self, Stored, Table, install, lookup, lookup::Hint, message, owner},
+    merger::Merger,
     synced::Commits,
 };
 
@@ -87,7 +89,7 @@ pub(super) struct StateStore {
 }
 
 impl StateStore {
-    pub(super) fn open(options: &StateOptions) -> Result<Self, OpenError> {
+    pub(super) fn open(options: &StateOptions, alarm: Alarm) -> Result<Self, OpenError> {
         let failed = |e| OpenError::of(&options.path, e);
         let (database, commits) = database::open(&options.path, Unsynced::Tail, || {
             Database::builder(&options.path)
@@ -135,7 +137,8 @@ impl StateStore {
             keyspace: keyspace.clone(),
             memtable_size_max: options.memtable_size_max / 4,
         }));
-        let janitor = Janitor::start("state", (&database, &options.path), watched, options.rest)
+        let merger = Merger::new(database.clone(), alarm);
+        let janitor = Janitor::start("state", &options.path, watched, merger, options.rest)
             .map_err(|source| OpenError::Thread { source })?;
         let view = database.snapshot();
         let lookups =

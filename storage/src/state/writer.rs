@@ -97,11 +97,11 @@ pub(super) fn stand_back() {
 }
 
 /// Opens the database on a thread of its own: the database's threads inherit that one's priority.
-fn open_store(options: &StateOptions) -> Result<StateStore, OpenError> {
+fn open_store(options: &StateOptions, alarm: Alarm) -> Result<StateStore, OpenError> {
     let opened = thread::scope(|scope| {
         let opener = scope.spawn(|| {
             stand_back();
-            StateStore::open(options)
+            StateStore::open(options, alarm)
         });
         opener.join()
     });
@@ -118,7 +118,8 @@ impl Writer {
         on_fatal: OnFatal,
         on_synced: OnSynced,
     ) -> Result<Self, OpenError> {
-        let store = open_store(options)?;
+        let alarm = Alarm::new("state", &options.path, on_fatal);
+        let store = open_store(options, alarm.clone())?;
         let installs = Installs::open(&options.install_path, &store)?;
         let readers = Readers::start().map_err(|source| OpenError::Thread { source })?;
         Ok(Self {
@@ -127,7 +128,7 @@ impl Writer {
             held: installs.replacing().map(|slot| (slot, Vec::new())).collect(),
             installs,
             inbox,
-            alarm: Alarm::new("state", &options.path, on_fatal),
+            alarm,
             on_synced,
             sync_interval: options.sync_interval,
             sync_size_max: options.sync_size_max,
