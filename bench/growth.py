@@ -1,10 +1,11 @@
 #!/usr/bin/python3
 """Measures what a message costs on a node that has grown, in turns with a new node.
 
-    bench/growth.py target/release/jindou channels messages shards
+    bench/growth.py target/release/jindou channels messages large shards
 
 channels: first messages until there are a million channels.
 messages: person sends until 50 million are stored, which takes ten minutes and gigabytes of the disk.
+large: the same with two million of 3 kB, each of which is a row of its own.
 shards: two shards beside one, both new in each round; the second shares its CPU with the generator.
 """
 import argparse
@@ -17,6 +18,7 @@ import tables
 import turns
 
 SEND = "send -n 100 -k 10"
+LARGE = f"{SEND} --size 3000"
 FIRST = "requests first -n 64"
 WARMUP_TIME = 1
 # Long enough to hold flushes and compactions.
@@ -36,6 +38,7 @@ class Growth(NamedTuple):
 GROWTHS = {
     "channels": Growth(FIRST, 1_000_000, (FIRST, SEND)),
     "messages": Growth(SEND, 50_000_000, (SEND,)),
+    "large": Growth(LARGE, 2_000_000, (LARGE,)),
 }
 
 
