@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn small_flushes_cost_less_and_large_ones_no_more() {
+    fn by_calculation_small_flushes_cost_less_and_large_ones_no_more() {
         // Without merges: 257, 17, 9 and 2.
         let cases = [(1, 1024), (1, 64), (32, 1024), (1, 4)];
         let found = cases.map(|(flush, next)| amplification(flush << 18, next << 18));
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_janitor_has_it_merge_and_a_failure_is_final() {
+    fn the_janitor_has_it_merge_and_a_failure_is_told() {
         let dir = tempfile::tempdir().unwrap();
         let mut grown = Grown::new(dir.path());
         (1..=3).for_each(|round| grown.flush(round));
