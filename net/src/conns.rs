@@ -14,7 +14,7 @@
 mod named;
 mod tls;
 
-use std::{collections::VecDeque, os::fd::RawFd, sync::Arc};
+use std::{collections::VecDeque, sync::Arc};
 
 use jindou_core::id::{ConnId, ShardId};
 
@@ -22,7 +22,7 @@ pub(crate) use self::tls::{Taken, Tls};
 use crate::{
     admission::Permit,
     counters::Counters,
-    rt::WriteHalf,
+    rt::{Socket, WriteHalf},
     settings::NetSettings,
     sys::{self, Direction},
 };
@@ -49,8 +49,8 @@ pub(crate) enum Phase {
 struct Conn {
     /// `None` while a send is under way, and after FIN.
     write: Option<WriteHalf>,
-    /// Valid while one of the halves lives, which is as long as this entry.
-    fd: RawFd,
+    /// The entry may outlive both halves, and be cut off then.
+    socket: Socket,
     phase: Phase,
     /// Whether the machine may still write: until it closes, and once more when the peer does, for
     /// the answers to what came before.
@@ -161,7 +161,6 @@ impl Conns {
     pub(crate) fn insert(
         &mut self,
         write: WriteHalf,
-        fd: RawFd,
         permit: Permit,
         tls: Option<Tls>,
         now_ms: u64,
@@ -179,8 +178,8 @@ impl Conns {
         place.generation = (place.generation + 1) % GENERATION_COUNT;
         place.generation = place.generation.max(1);
         place.conn = Some(Box::new(Conn {
+            socket: write.socket(),
             write: Some(write),
-            fd,
             phase: Phase::Open,
             is_writable: true,
             dirty: false,
@@ -289,11 +288,10 @@ impl Conns {
         };
         conn.phase = Phase::Dead;
         conn.is_writable = false;
+        sys::shutdown(&conn.socket, Direction::Both);
         let output = std::mem::take(&mut conn.output);
-        let fd = conn.fd;
         self.count_output(self.output_size - output.len());
         self.recycle(output);
-        sys::shutdown(fd, Direction::Both);
         self.mark(id);
         self.uncount(id);
     }
@@ -454,4 +452,47 @@ fn find(places: &mut [Place], shard: ShardId, id: ConnId) -> Option<&mut Conn> {
         return None;
     }
     place.conn.as_deref_mut()
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use std::{
+        io::Write as _,
+        net::{TcpListener, TcpStream},
+        os::{fd::AsRawFd as _, unix::net::UnixStream},
+    };
+
+    use super::*;
+    use crate::{admission::Admission, probe::DriverKind, ring::Ring, rt};
+
+    /// The system gives a closed descriptor's number to whoever asks next, on any thread.
+    #[test]
+    fn a_reset_after_our_fin_cuts_nobody_else_off() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let _peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (stream, peer) = listener.accept().unwrap();
+        let number = stream.as_raw_fd();
+        let permit = Admission::new(0, 0).admit(&stream, peer.ip()).unwrap();
+        rt::build(DriverKind::Epoll, Ring::default()).unwrap().block_on(async {
+            let mut conns = Conns::new(ShardId(0), NetSettings::default(), Arc::default());
+            let (read, write) = rt::split(monoio::net::TcpStream::from_std(stream).unwrap());
+            let id = conns.insert(write, permit, None, 0).unwrap();
+            conns.close(id, 0);
+            conns.flush(|_| panic!("nothing was written"));
+            drop(read);
+
+            let mut others = Vec::<UnixStream>::new();
+            while others.last().is_none_or(|last| last.as_raw_fd() < number) {
+                others.extend(<[_; 2]>::from(UnixStream::pair().unwrap()));
+            }
+            conns.read_ended(id, false, 0);
+            for other in &mut others {
+                other.write_all(b"still open").unwrap();
+            }
+            conns.flush(|_| panic!("nothing was written"));
+            assert_eq!(conns.count(), 0);
+        });
+    }
 }

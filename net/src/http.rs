@@ -13,7 +13,6 @@ use std::{
     future::{Future, poll_fn},
     io,
     net::{SocketAddr, TcpListener},
-    os::fd::AsRawFd as _,
     pin::{Pin, pin},
     rc::Rc,
     task::{Context, Poll},
@@ -137,7 +136,7 @@ impl<S: HttpService> Accept for Server<S> {
         };
         // A socket without it works too.
         let _ = stream.set_nodelay(true);
-        sys::end_stalled(stream.as_raw_fd(), self.settings.stall_ms);
+        sys::end_stalled(&stream, self.settings.stall_ms);
         counters.http_accepted.add(1);
         counters.http_open.add(1);
         let exchange = Exchange {

@@ -4,7 +4,6 @@ use std::{
     cell::Cell,
     io,
     net::{SocketAddr, TcpListener},
-    os::fd::{AsRawFd, RawFd},
     rc::Rc,
     time::{Duration, Instant},
 };
@@ -83,7 +82,6 @@ fn socket(address: SocketAddr) -> io::Result<Socket> {
 /// A socket that accepts, until [`Listening::stop`].
 pub(crate) struct Listening {
     listener: monoio::net::TcpListener,
-    fd: RawFd,
     stopped: Cell<bool>,
     is_resting: Cell<bool>,
 }
@@ -93,7 +91,6 @@ impl Listening {
         // io_uring waits by itself only on sockets in blocking mode.
         listener.set_nonblocking(driver == DriverKind::Epoll)?;
         Ok(Self {
-            fd: listener.as_raw_fd(),
             listener: monoio::net::TcpListener::from_std(listener)?,
             stopped: Cell::new(false),
             is_resting: Cell::new(false),
@@ -104,7 +101,7 @@ impl Listening {
     /// accepted yet are reset.
     pub(crate) fn stop(&self) {
         if !self.stopped.replace(true) {
-            sys::shutdown(self.fd, Direction::Read);
+            sys::shutdown(&self.listener, Direction::Read);
         }
     }
 
@@ -157,7 +154,7 @@ async fn accept_all<A: Accept>(handle: Handle, listening: Rc<Listening>, accept:
             Ok((stream, peer)) => {
                 listening.is_resting.set(false);
                 // On io_uring monoio accepts without the flag.
-                sys::close_on_exec(stream.as_raw_fd());
+                sys::close_on_exec(&stream);
                 // A socket for both families names IPv4 addresses as IPv6 ones.
                 let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
                 accept.accepted(&handle, stream, peer);
@@ -293,11 +290,10 @@ impl Handle {
         let (counters, is_plain) = (&self.0.counters, tls.is_none());
         // A socket without it works too.
         let _ = stream.set_nodelay(true);
-        let fd = stream.as_raw_fd();
-        sys::end_stalled(fd, self.0.settings.stall_ms);
+        sys::end_stalled(&stream, self.0.settings.stall_ms);
         let (read, write) = rt::split(stream);
         let now_ms = self.now().mono_ms;
-        let conn = self.0.conns.borrow_mut().insert(write, fd, permit, tls, now_ms);
+        let conn = self.0.conns.borrow_mut().insert(write, permit, tls, now_ms);
         let Some(conn) = conn else {
             counters.refused.add(1);
             return;

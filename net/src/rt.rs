@@ -80,6 +80,9 @@ pub(crate) struct ReadHalf(OwnedReadHalf<TcpStream>);
 /// The writing end of a connection. Dropping it sends FIN.
 pub(crate) struct WriteHalf(OwnedWriteHalf<TcpStream>);
 
+/// Keeps the descriptor of a connection open when its halves are gone. The number of a closed one may be anybody's.
+pub(crate) struct Socket(Rc<UnsafeCell<TcpStream>>);
+
 /// Takes a connection apart. Each half may be used while an operation of the other is under way.
 pub(crate) fn split(stream: TcpStream) -> (ReadHalf, WriteHalf) {
     let shared = Rc::new(UnsafeCell::new(stream));
@@ -172,7 +175,19 @@ impl AsRawFd for WriteHalf {
     }
 }
 
+impl AsRawFd for Socket {
+    #[expect(unsafe_code, reason = "the cell is shared with the halves")]
+    fn as_raw_fd(&self) -> RawFd {
+        // SAFETY: as in `ReadHalf::readable`.
+        unsafe { (*self.0.get()).as_raw_fd() }
+    }
+}
+
 impl WriteHalf {
+    pub(crate) fn socket(&self) -> Socket {
+        Socket(Rc::clone(&self.0.0))
+    }
+
     /// Sends a whole buffer, and gives it back. `on_sent` hears of each send how many bytes it took.
     pub(crate) async fn write_all(
         &mut self,

@@ -1,4 +1,6 @@
 //! The few system calls that neither std nor socket2 nor monoio offers in a safe form.
+//!
+//! They take the owner of a descriptor, not its number: a number that is kept may be closed, and then somebody else's.
 
 #![expect(
     unsafe_code,
@@ -7,7 +9,7 @@
 
 use std::{
     io::{self, IoSlice},
-    os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd},
+    os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
 };
 
 use socket2::SockRef;
@@ -35,38 +37,41 @@ pub(crate) enum Direction {
 }
 
 /// Ends directions of a socket. Errors are of no use to callers: the socket is being given up.
-pub(crate) fn shutdown(fd: RawFd, direction: Direction) {
+pub(crate) fn shutdown(socket: &impl AsRawFd, direction: Direction) {
     let how = match direction {
         Direction::Read => libc::SHUT_RD,
         Direction::Both => libc::SHUT_RDWR,
     };
-    // SAFETY: takes no pointer. A wrong descriptor gives an error, and callers hold the socket.
-    unsafe {
-        libc::shutdown(fd, how);
-    }
+    // SAFETY: takes no pointer.
+    unsafe { libc::shutdown(socket.as_raw_fd(), how) };
 }
 
 /// Sets an option of a socket that is a number. An error leaves things as they were.
-fn set_option(fd: RawFd, level: libc::c_int, name: libc::c_int, value: impl TryInto<libc::c_int>) {
+fn set_option(
+    socket: &impl AsRawFd,
+    level: libc::c_int,
+    name: libc::c_int,
+    value: impl TryInto<libc::c_int>,
+) {
     let value = value.try_into().unwrap_or(libc::c_int::MAX);
     // SAFETY: the kernel reads one local number.
-    unsafe { libc::setsockopt(fd, level, name, (&raw const value).cast(), 4) };
+    unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const value).cast(), 4) };
 }
 
 /// Has the kernel end a connection whose peer takes nothing of what waits for it for so long, in ms.
-pub(crate) fn end_stalled(fd: RawFd, ms: u32) {
-    set_option(fd, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, ms);
+pub(crate) fn end_stalled(socket: &impl AsRawFd, ms: u32) {
+    set_option(socket, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, ms);
 }
 
 /// Has a socket count as readable when it holds so many bytes, or its end.
 pub(crate) fn wake_at(socket: &impl AsRawFd, size: usize) {
-    set_option(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_RCVLOWAT, size);
+    set_option(socket, libc::SOL_SOCKET, libc::SO_RCVLOWAT, size);
 }
 
 /// Keeps a descriptor from programs that this process starts.
-pub(crate) fn close_on_exec(fd: RawFd) {
+pub(crate) fn close_on_exec(socket: &impl AsRawFd) {
     // SAFETY: takes no pointer. It fails only for a descriptor that is not open.
-    unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) };
+    unsafe { libc::fcntl(socket.as_raw_fd(), libc::F_SETFD, libc::FD_CLOEXEC) };
 }
 
 /// Receives what has come, as far as the buffer has room, and waits for nothing.
