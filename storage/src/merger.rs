@@ -7,6 +7,7 @@
 //! lsm-tree takes no strategy of ours, and has `PullDown` for its tests only. Read that and `Leveled` again with each new version.
 
 use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     thread::{Builder, JoinHandle},
 };
@@ -45,9 +46,12 @@ impl Merger {
             let (database, alarm, keyspace) =
                 (self.database.clone(), self.alarm.clone(), keyspace.clone());
             let work = move || {
-                if let Err(e) = merge(&database, &keyspace) {
-                    alarm.raise(&format!("merging tables of {}: {e}", &**keyspace.name()));
-                }
+                let reason = match catch_unwind(AssertUnwindSafe(|| merge(&database, &keyspace))) {
+                    Ok(Ok(())) => return,
+                    Ok(Err(e)) => e.to_string(),
+                    Err(_) => "it has panicked, see panic.log".to_owned(),
+                };
+                alarm.raise(&format!("merging tables of {}: {reason}", &**keyspace.name()));
             };
             // Without a thread the next look tries again.
             self.running = Builder::new().name("state-merger".into()).spawn(work).ok();
@@ -181,6 +185,14 @@ mod tests {
             self.keyspace.rotate_memtable_and_wait().unwrap();
         }
 
+        /// A merger, and what it tells the node.
+        fn merger(&self) -> (Merger, flume::Receiver<String>) {
+            let (told, failures) = flume::unbounded();
+            let on_fatal = Arc::new(move |e: &StorageError| told.send(format!("{e}")).unwrap());
+            let alarm = Alarm::new("state", self.keyspace.path(), on_fatal);
+            (Merger::new(self.database.clone(), alarm), failures)
+        }
+
         fn check(&self) {
             for key in (0..KEY_COUNT).step_by(50).chain([KEY_COUNT - 1]) {
                 let found = self.keyspace.get(key.to_be_bytes()).unwrap();
@@ -245,13 +257,29 @@ mod tests {
         let mut grown = Grown::new(dir.path());
         (1..=3).for_each(|round| grown.flush(round));
         fs::remove_dir_all(grown.keyspace.path().join("tables")).unwrap();
-        let (told, failures) = flume::unbounded();
-        let on_fatal = Arc::new(move |e: &StorageError| told.send(format!("{e}")).unwrap());
-        let merger = Merger::new(grown.database, Alarm::new("state", dir.path(), on_fatal));
+        let (merger, failures) = grown.merger();
         let watched = vec![Watched { keyspace: grown.keyspace, memtable_size_max: u64::MAX }];
         let janitor = Janitor::start("test", dir.path(), watched, merger, Duration::ZERO).unwrap();
         janitor.wrote(1 << 20);
         let failure = failures.recv_timeout(Duration::from_secs(20)).unwrap();
         assert!(failure.contains("merging tables of rows"), "{failure}");
+    }
+
+    #[test]
+    fn a_merge_that_panics_is_told() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut grown = Grown::new(dir.path());
+        (1..=3).for_each(|round| grown.flush(round));
+        let (mut merger, failures) = grown.merger();
+        // lsm-tree panics at a poisoned lock.
+        catch_unwind(AssertUnwindSafe(|| {
+            let _lock = grown.keyspace.tree.get_flush_lock();
+            panic!("with the lock held");
+        }))
+        .unwrap_err();
+        merger.look([&grown.keyspace].into_iter());
+        merger.wait();
+        let failure = failures.try_recv().unwrap();
+        assert!(failure.contains("merging tables of rows: it has panicked"), "{failure}");
     }
 }

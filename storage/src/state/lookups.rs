@@ -227,11 +227,13 @@ mod tests {
     };
 
     use super::*;
-    use crate::alarm::Alarm;
-    use crate::state::{
-        StateOptions,
-        pending::{Handed, Pending},
-        store::StateStore,
+    use crate::{
+        alarm::Alarm,
+        state::{
+            StateOptions,
+            pending::{Handed, Pending},
+            store::StateStore,
+        },
     };
 
     const SLOT: SlotId = SlotId(3);
