@@ -7,8 +7,11 @@ channels: first messages until there are a million channels.
 messages: person sends until 50 million are stored, which takes ten minutes and gigabytes of the disk.
 large: the same with two million of 3 kB, each of which is a row of its own.
 shards: two shards beside one, both new in each round; the second shares its CPU with the generator.
+
+Below each result stands where the time goes, by threads. "rest" is mostly flushes and compaction.
 """
 import argparse
+import contextlib
 import pathlib
 import re
 import sys
@@ -26,6 +29,11 @@ ROUND_TIME = 8
 FILL_TIME = 20
 # For `prepare`: one node with the usual settings.
 PLAIN = turns.Load("", "")
+# How the names of threads begin.
+THREADS = ("shard", "state-lane", "state-reader")
+
+# µs of CPU for an operation: under "all", "rest" and each of THREADS.
+Cost = dict[str, float]
 
 
 class Growth(NamedTuple):
@@ -49,23 +57,53 @@ def run(program: str, start: turns.Start, pids: list[int], words: str, seconds: 
     return figures
 
 
+def read_ticks(stat: pathlib.Path) -> tuple[str, int]:
+    """The name and the CPU time of a process or thread."""
+    head, _, fields = stat.read_text().rpartition(")")
+    return head.partition("(")[2], sum(map(int, fields.split()[11:13]))
+
+
+def thread_ticks(pid: int) -> dict[str, int]:
+    threads = []
+    for stat in pathlib.Path(f"/proc/{pid}/task").glob("*/stat"):
+        # Those that merge come and go.
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            threads.append(read_ticks(stat))
+    named = {kind: sum(ticks for name, ticks in threads if name.startswith(kind)) for kind in THREADS}
+    _, whole = read_ticks(pathlib.Path(f"/proc/{pid}/stat"))
+    return {"all": whole, **named, "rest": whole - sum(named.values())}
+
+
+def run_round(program: str, start: turns.Start, pids: list[int], words: str) -> Cost:
+    """The shares of threads are those of the round and its warm-up together."""
+    before = thread_ticks(pids[0])
+    figures = run(program, start, pids, words, ROUND_TIME)
+    spent = {kind: ticks - before[kind] for kind, ticks in thread_ticks(pids[0]).items()}
+    return {kind: figures["server_us"] * ticks / spent["all"] for kind, ticks in spent.items()}
+
+
 def resident_mb(pid: int) -> int:
     found = re.search(r"VmRSS:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())
     return int(found[1]) * 1024 // 10**6 if found else 0
 
 
-def run_new(program: str, words: str, cpus: str = "0") -> float:
+def run_new(program: str, words: str, cpus: str = "0") -> Cost:
     """What an operation costs on a new node, which has a shard for each CPU."""
     new = turns.prepare(turns.Server(["taskset", "-c", cpus, program], "im"), PLAIN)
     with turns.serving(new) as pids:
-        return float(run(program, new, pids, words, ROUND_TIME)["server_us"])
+        return run_round(program, new, pids, words)
 
 
-def tell(what: str, pairs: list[tuple[float, float]]) -> None:
-    """Each pair is a round: the µs of the node in question, and those of a new one with one shard."""
-    owns, bases = (tables.spread(list(each)) for each in zip(*pairs, strict=True))
-    ratios = tables.spread([own / base for own, base in pairs])
-    print(f"{what}: {owns} µs beside {bases} µs, {ratios} ×", flush=True)
+def tell(what: str, pairs: list[tuple[Cost, Cost]]) -> None:
+    """Each pair is a round: of the node in question, and of a new one with one shard."""
+
+    def beside(kind: str) -> str:
+        owns, bases = (tables.spread([cost[kind] for cost in costs]) for costs in zip(*pairs, strict=True))
+        return f"{owns} µs beside {bases} µs"
+
+    ratios = tables.spread([own["all"] / base["all"] for own, base in pairs])
+    parts = (f"    {kind}: {beside(kind)}" for kind in (*THREADS, "rest"))
+    print(f"{what}: {beside('all')}, {ratios} ×", *parts, sep="\n", flush=True)
 
 
 def measure_grown(program: str, name: str, round_count: int) -> None:
@@ -79,10 +117,7 @@ def measure_grown(program: str, name: str, round_count: int) -> None:
             print(f"{name}: about {count:,}, {figures['server_us']} µs", file=sys.stderr, flush=True)
         size_mb = resident_mb(pids[0])
         for words in growth.loads:
-            pairs = [
-                (run(program, grown, pids, words, ROUND_TIME)["server_us"], run_new(program, words))
-                for _ in range(round_count)
-            ]
+            pairs = [(run_round(program, grown, pids, words), run_new(program, words)) for _ in range(round_count)]
             tell(f"{name} ({size_mb} MB), {words}", pairs)
 
 
