@@ -1,6 +1,6 @@
 //! The few system calls that neither std nor socket2 nor monoio offers in a safe form.
 //!
-//! They take the owner of a descriptor, not its number: a number that is kept may be closed, and then somebody else's.
+//! Give them the owner of a descriptor. A bare number compiles too, but once it is closed it may be somebody else's.
 
 #![expect(
     unsafe_code,
