@@ -30,6 +30,7 @@ pub mod link;
 mod listener;
 mod mesh;
 mod notify;
+mod period;
 mod pin;
 mod pool;
 mod probe;
@@ -57,6 +58,7 @@ pub use crate::{
     },
     listener::{bind, raise_open_files},
     mesh::MeshSettings,
+    period::pause_in_step_ms,
     pin::{allowed_cpus, fills, shard_count_default, take_short_turns, work_beside},
     probe::{DriverChoice, DriverKind, Probe, ProbeError, probe},
     ring::Ring,

@@ -91,7 +91,7 @@ pub struct LinkSettings {
     pub incarnation: u64,
     pub shard_count: u16,
     pub slot_count: u16,
-    /// Between two pings of a link between shards that have slots in common.
+    /// Between two pings of a link between shards that have slots in common, or a little less.
     pub ping_ms: u64,
     /// A peer that has not answered for so long is down.
     pub timeout_ms: u64,

@@ -5,9 +5,13 @@ use std::{
     time::Duration,
 };
 
-use jindou_core::{effect::PeerState, id::NodeId};
+use jindou_core::{
+    effect::{Now, PeerState},
+    id::NodeId,
+};
 
 use super::{Inner, peer::Bundle};
+use crate::pause_in_step_ms;
 
 /// Ticks that fall behind by so many periods say nothing of the peers: their answers may wait to
 /// be read.
@@ -30,18 +34,20 @@ pub(crate) async fn tick(links: Weak<Inner>) {
     let Some((period_ms, mut before_ms)) = start else {
         return;
     };
+    let mut pause_ms = period_ms;
     loop {
-        monoio::time::sleep(Duration::from_millis(period_ms)).await;
+        monoio::time::sleep(Duration::from_millis(pause_ms)).await;
         let Some(inner) = links.upgrade() else {
             return;
         };
         if inner.is_stopped.get() {
             return;
         }
-        let now_ms = inner.now_ms();
-        let late_ms = now_ms.saturating_sub(before_ms + period_ms);
+        let Now { mono_ms: now_ms, unix_ms, .. } = inner.handle.now();
+        let late_ms = now_ms.saturating_sub(before_ms + pause_ms);
         let is_late = late_ms >= (LATE_COUNT - 1) * period_ms;
         before_ms = now_ms;
+        pause_ms = pause_in_step_ms(period_ms, unix_ms);
         inner.fuses.sweep(now_ms);
         inner.ping_all(now_ms, late_ms, is_late);
         inner.bury(now_ms);
