@@ -1,16 +1,13 @@
 //! Brings what recurs into step, on a shard and between nodes.
 //!
 //! Most of what an idle shard costs is waking up, for its own timers and the pings of others. If all of them come at
-//! multiples of their periods by the wall clock, they share wake-ups. Nothing else rests on that clock.
+//! multiples of their periods by the wall clock, they share wake-ups.
 
-/// A pause is shortened by one of so many parts at most. A shard that was late must leave its peers time to answer before
-/// it judges them again.
-const PART_COUNT: u64 = 10;
-
-/// How long to pause instead of `period_ms`, so that pauses soon end at its multiples. Never longer than that.
+/// How long to pause instead of `period_ms`, so that pauses soon end at its multiples. Never longer than `period_ms`, and
+/// shorter by a tenth at most: a shard that was late must leave its peers time to answer before it judges them again.
 pub fn pause_in_step_ms(period_ms: u64, unix_ms: i64) -> u64 {
     let passed_ms = unix_ms.unsigned_abs().checked_rem(period_ms).unwrap_or(0);
-    period_ms - passed_ms.min(period_ms / PART_COUNT)
+    period_ms - passed_ms.min(period_ms / 10)
 }
 
 #[cfg(test)]

@@ -270,6 +270,7 @@ fn keep_time(handle: &Handle, groups: &Groups, fail: impl Fn(&anyhow::Error) + '
             }
             let next_ms = groups.tick(now_ms);
             let pause_ms = next_ms.saturating_sub(now_ms).clamp(TICK_MIN_MS, TICK_MAX_MS);
+            // For the usual tick. A deadline is only looked at once more, a little early.
             let pause_ms = pause_in_step_ms(pause_ms, handle.now().unix_ms);
             Runtime::sleep(Duration::from_millis(pause_ms)).await;
         }

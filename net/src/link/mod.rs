@@ -93,7 +93,7 @@ pub struct LinkSettings {
     pub slot_count: u16,
     /// Between two pings of a link between shards that have slots in common, or a little less.
     pub ping_ms: u64,
-    /// A peer that has not answered for so long is down.
+    /// A peer that has not answered for longer is down at the next ping.
     pub timeout_ms: u64,
     /// A link that was accepted and brings no ping for so long is closed.
     pub silence_ms: u64,
