@@ -84,6 +84,7 @@ impl Bench {
                         self.inbox.events.push(Event::Persisted { size });
                     }
                     Effect::Close { .. }
+                    | Effect::Reading { .. }
                     | Effect::Named { .. }
                     | Effect::Send { .. }
                     | Effect::Applied { .. }

@@ -244,6 +244,8 @@ pub enum Effect {
     /// The connection ends: what was written before leaves first, then the socket closes. No
     /// [`Event::Closed`] follows.
     Close { conn: ConnId },
+    /// Backpressure: stops or resumes reading a connection's socket. Reads already in flight may still arrive.
+    Reading { conn: ConnId, is_paused: bool },
     /// For whom a connection counts that came from a trusted gateway, if addresses are counted: told once. Above the
     /// bound of an address it is cut off, and [`Event::Closed`] follows.
     Named {

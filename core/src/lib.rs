@@ -11,6 +11,7 @@
 //!   committed entries, rows                        rows to persist, replies
 //! ```
 
+pub mod budget;
 pub mod channel_info;
 pub mod code;
 pub mod durations;

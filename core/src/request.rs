@@ -19,7 +19,7 @@ use crate::{
 
 pub use self::{
     reply::{Failure, OnlineItem, Reply},
-    vars::{ByCode, ConnectionInfo, HookVars, SendsLimited, Traffic, Vars},
+    vars::{ByCode, ConnectionInfo, FlowVars, HookVars, SendsLimited, Traffic, Vars},
 };
 
 /// Names a waiting caller of this shard's API.

@@ -1,6 +1,7 @@
 //! The part of the configuration that the rules depend on. Immutable for a process.
 
 use crate::{
+    budget::Budget,
     channel_info::kind,
     entry::DedupeWindow,
     hook::Kinds,
@@ -62,6 +63,8 @@ pub struct Settings {
     pub request_ms: u64,
     /// Remembered sends of each slot that this node leads (G4).
     pub dedupe_window: DedupeWindow,
+    /// Each shard's memory budget for queues.
+    pub budget: Budget,
     /// Bytes that may wait in a slot's accumulator.
     pub accumulator_size_max: usize,
     /// Bytes of messages that each replica of a slot keeps until they are delivered.
@@ -155,6 +158,7 @@ impl Default for Settings {
             unacked_size_max: 4 << 20,
             request_ms: 5_000,
             dedupe_window: DedupeWindow { count_max: 16_384, ms: 15 * 60_000 },
+            budget: Budget::default(),
             accumulator_size_max: 4 << 20,
             undelivered_size_max: 256 << 10,
             entry_size_target: 64 << 10,

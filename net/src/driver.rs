@@ -246,6 +246,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
                 }
                 Effect::Reply { token, reply } => self.handle.answer(token, reply),
                 Effect::Forward { .. }
+                | Effect::Reading { .. }
                 | Effect::LeaderKnown { .. }
                 | Effect::ClusterKey { .. }
                 | Effect::Propose { .. }

@@ -504,6 +504,7 @@ impl Thread {
                 Effect::FetchSystems
                 | Effect::CheckToken(_)
                 | Effect::Trace(_)
+                | Effect::Reading { .. }
                 | Effect::Named { .. } => {}
             }
         }

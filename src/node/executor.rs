@@ -73,6 +73,7 @@ impl Executor for NodeExecutor {
             // The driver's own.
             Effect::Write { .. }
             | Effect::Close { .. }
+            | Effect::Reading { .. }
             | Effect::Named { .. }
             | Effect::Send { .. }
             | Effect::Reply { .. } => {}

@@ -3,6 +3,7 @@
 use rkyv::{Archive, Deserialize, Serialize, with::Skip};
 
 use crate::{
+    budget::Usage,
     code::Code,
     durations::Durations,
     entry::AsText,
@@ -99,6 +100,27 @@ pub struct HookVars {
     pub waited_us: u64,
 }
 
+/// Flow control metrics of one shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FlowVars {
+    /// Gauge: budget use. Socket and link output are accounted outside the core.
+    pub usage: Usage,
+    /// Gauge: the age of the oldest group message that has not reached all its sessions.
+    pub backlog_age_ms: u64,
+    /// Gauge: channels whose senders were recently delayed or rejected.
+    pub channels_throttled: u64,
+    /// Sends that had to wait for their channel's window.
+    pub sends_delayed: u64,
+    /// Sends and stream events rejected because of their channel's backlog.
+    pub rejected_by_channel: u64,
+    /// Sends rejected because the shard's budget was exhausted.
+    pub rejected_by_budget: u64,
+    /// How often a connection's reads were paused.
+    pub read_pauses: u64,
+    /// Delivery batches that had to wait for link credit.
+    pub credit_waits: u64,
+}
+
 /// Counters and gauges of one shard. Each has a metric of its own name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Vars {
@@ -183,6 +205,8 @@ pub struct Vars {
     pub sends_limited: SendsLimited,
     #[rkyv(with = Skip)]
     pub hooks: HookVars,
+    #[rkyv(with = Skip)]
+    pub flow: FlowVars,
     /// [`Self::connects_refused`] by what they say.
     #[rkyv(with = Skip)]
     pub connects_refused_by: ByCode,

@@ -493,7 +493,10 @@ impl Nodes {
                 Effect::ClusterKey { key, value } => {
                     self.keys.insert((node, key), value);
                 }
-                Effect::Applied { .. } | Effect::LeaderKnown { .. } | Effect::Named { .. } => {}
+                Effect::Applied { .. }
+                | Effect::LeaderKnown { .. }
+                | Effect::Reading { .. }
+                | Effect::Named { .. } => {}
                 Effect::Warn(text) => {
                     let is_known = [" is refused: ", " reaches nobody: "];
                     assert!(is_known.iter().any(|known| text.contains(known)), "{text}");

@@ -242,6 +242,7 @@ impl World {
                 Effect::FetchSystems => self.asked += 1,
                 Effect::CheckToken(check) => self.shown.push(*check),
                 Effect::Judge(candidate) => self.candidates.push_back((shard, *candidate)),
+                Effect::Reading { .. } => {}
                 Effect::Named { client, .. } => self.named.push(client),
                 Effect::Trace(step) => panic!("nobody wants {step:?}"),
             }

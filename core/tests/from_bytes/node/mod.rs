@@ -250,6 +250,7 @@ impl Node {
                 | Effect::LeaderKnown { .. }
                 | Effect::ClusterKey { .. }
                 | Effect::Warn(_)
+                | Effect::Reading { .. }
                 | Effect::Named { .. }
                 | Effect::Trace(_) => {}
                 Effect::Dispatch(Dispatch { slot, incarnation, number, .. }) => {
