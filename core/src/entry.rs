@@ -296,30 +296,61 @@ pub enum Command {
 }
 
 impl Command {
-    /// The first format of entries that has it.
+    /// The first entry format that has this command. The matches are exhaustive so that a new variant cannot
+    /// default to the oldest format.
     pub fn format(&self) -> u8 {
-        let of_change = |change: &ConversationChange| change.action.format();
-        if matches!(self, Self::Changed { .. }) {
-            4
-        } else if matches!(
-            self,
-            Self::ReviseList { .. }
-                | Self::OpenCommandsAfter { .. }
-                | Self::AppendEvent(_)
-                | Self::TellPresence { .. }
-                | Self::Device(_)
-                | Self::AppendClusterKey { .. }
-        ) {
-            3
-        } else if matches!(self, Self::Once { .. }) {
-            2
-        } else if let Self::Conversation(change) = self {
-            of_change(change)
-        } else if let Self::FromOutbox { changes, .. } = self {
-            changes.iter().map(of_change).max().unwrap_or(1)
-        } else {
-            1
+        match self {
+            Self::Message(_)
+            | Self::SetInfo { .. }
+            | Self::Disband { .. }
+            | Self::SetToken { .. }
+            | Self::OutboxDone { .. }
+            | Self::SetClusterKey { .. }
+            | Self::WriteClusterKey { .. }
+            | Self::MessageTo { .. }
+            | Self::Delivered { .. }
+            | Self::ChangeSystems { .. }
+            | Self::StreamEvent(_)
+            | Self::ClaimStream(_)
+            | Self::OpenCommands { .. }
+            | Self::MarkFetched { .. }
+            | Self::AckFetched { .. }
+            | Self::TellStatus { .. }
+            | Self::NoticesDone { .. } => 1,
+            Self::Once { .. } => 2,
+            Self::OpenCommandsAfter { .. }
+            | Self::AppendEvent(_)
+            | Self::TellPresence { .. }
+            | Self::AppendClusterKey { .. } => 3,
+            Self::Changed { .. } => 4,
+            Self::ChangeList { list, change, .. } => list_format(*list, *change),
+            Self::ReviseList { list, change, .. } => list_format(*list, *change).max(3),
+            Self::Conversation(change) => change.action.format(),
+            Self::FromOutbox { changes, .. } => {
+                changes.iter().map(|change| change.action.format()).max().unwrap_or(1)
+            }
+            Self::Device(change) => match change.action {
+                DeviceAction::Ask
+                | DeviceAction::MarkFetched { .. }
+                | DeviceAction::AckFetched
+                | DeviceAction::Acknowledge { .. } => 3,
+            },
+            Self::Import(import) => match **import {
+                Import::Messages { .. }
+                | Import::Conversations { .. }
+                | Import::List { .. }
+                | Import::Device { .. } => 1,
+            },
         }
+    }
+}
+
+fn list_format(list: List, change: ListChange) -> u8 {
+    match (list, change) {
+        (
+            List::Members | List::Deny | List::Allow | List::Recipients,
+            ListChange::Add | ListChange::Remove | ListChange::Set | ListChange::Clear,
+        ) => 1,
     }
 }
 

@@ -17,8 +17,11 @@ use rkyv::{
 };
 
 use crate::{
-    envelope::{Envelope, ShardRequest, ShardResponse},
-    request::Reply,
+    entry::ConversationAction,
+    envelope::{Content, Envelope, Question, SendOutcome, ShardRequest, ShardResponse},
+    request::{Failure, Reply, Request},
+    scan::ScanOf,
+    stream::StreamRefusal,
 };
 
 /// The version of the records that are written, and the only one that is read.
@@ -29,6 +32,8 @@ pub const VERSION: u8 = 1;
 pub const READS: u64 = 3;
 /// From there on messages are read that a hook has changed.
 pub(crate) const CHANGED: u64 = 3;
+/// The level of what never leaves its node.
+const NODE_LOCAL: u64 = u64::MAX;
 /// Names an answer that nobody waits for.
 const GREETING: u64 = u64::MAX;
 
@@ -73,25 +78,192 @@ pub fn reads(envelope: &Envelope) -> Option<u64> {
     None
 }
 
-/// Up to where a node must read to get this envelope; 0: the first release does. What never leaves its node is read by
-/// none.
+/// The level ([`READS`]) that a node needs to decode this envelope; 0: the first release can. This match and those
+/// below are exhaustive so that a new variant cannot default to 0.
 pub fn needs(envelope: &Envelope) -> u64 {
-    if matches!(envelope, Envelope::Spent(_)) {
-        u64::MAX
-    } else if let Envelope::Request { request, .. } = envelope {
-        needed_by(request)
-    } else if matches!(envelope, Envelope::SendChanged { .. }) {
-        CHANGED
-    } else if matches!(envelope, Envelope::Undelivered { .. }) {
-        2
-    } else {
-        u64::from(matches!(envelope, Envelope::Missed { .. }))
+    match envelope {
+        Envelope::Send { .. }
+        | Envelope::Left { .. }
+        | Envelope::Delivered { .. }
+        | Envelope::NotHome { .. }
+        | Envelope::OutboxTaken { .. }
+        | Envelope::Leader { .. }
+        | Envelope::Resumed { .. }
+        | Envelope::Announce { .. } => 0,
+        Envelope::Missed { .. } => 1,
+        Envelope::Undelivered { .. } => 2,
+        Envelope::SendChanged { .. } => CHANGED,
+        Envelope::Spent(_) => NODE_LOCAL,
+        Envelope::Sent { outcome, .. } => match outcome {
+            SendOutcome::Done { .. } | SendOutcome::Again => 0,
+        },
+        Envelope::Request { request, .. } => needed_by(request),
+        Envelope::Response { response, .. } => needed_by_response(response),
+        Envelope::Parcel { content, .. } => needed_by_content(content),
+        Envelope::Outbox { changes, .. } => {
+            changes.iter().map(|change| needed_by_action(change.action)).max().unwrap_or(0)
+        }
     }
 }
 
-/// The same of a request.
+/// The level that all nodes read once the cluster writes this entry format, even before their greetings arrive.
+pub(crate) fn implied_by(format: u8) -> u64 {
+    if format >= 3 { 2 } else { 0 }
+}
+
+/// The level that a node needs to decode this request.
 pub(crate) fn needed_by(request: &ShardRequest) -> u64 {
-    if matches!(request, ShardRequest::JwtLogin(_)) { 3 } else { 0 }
+    match request {
+        ShardRequest::Login(_) | ShardRequest::Absent { .. } | ShardRequest::Recipients { .. } => 0,
+        ShardRequest::JwtLogin(_) => 3,
+        ShardRequest::Question(question) => match question {
+            Question::Person { .. } | Question::Member { .. } | Question::Commands { .. } => 0,
+        },
+        ShardRequest::Api(request) => needed_by_api(request),
+    }
+}
+
+fn needed_by_api(request: &Request) -> u64 {
+    match request {
+        Request::WriteChannel { .. }
+        | Request::Disband { .. }
+        | Request::ChangeList { .. }
+        | Request::ReadList { .. }
+        | Request::ReadInfo { .. }
+        | Request::Send(_)
+        | Request::LastSeq { .. }
+        | Request::Messages { .. }
+        | Request::Summaries { .. }
+        | Request::KnownSummaries { .. }
+        | Request::Homes
+        | Request::SetToken { .. }
+        | Request::QuitDevices { .. }
+        | Request::Online { .. }
+        | Request::ReadTo { .. }
+        | Request::DeleteConversation { .. }
+        | Request::Conversations { .. }
+        | Request::Connections
+        | Request::EndConnection { .. }
+        | Request::Vars
+        | Request::WriteClusterKeys { .. }
+        | Request::ReadClusterKeys { .. }
+        | Request::ChangeSystems { .. }
+        | Request::Find { .. }
+        | Request::StreamEvent(_)
+        | Request::ClaimStream(_)
+        | Request::ReadClaim { .. }
+        | Request::Streams { .. }
+        | Request::CommandConversations { .. }
+        | Request::MarkFetched { .. }
+        | Request::AckFetched { .. }
+        | Request::AckCommand { .. }
+        | Request::ReadRecipients { .. }
+        | Request::Import(_) => 0,
+        Request::CacheSystems { .. }
+        | Request::CommandPositions { .. }
+        | Request::ChangeDevice(_)
+        | Request::Busiest
+        | Request::TrySend { .. }
+        | Request::AppendClusterKey { .. }
+        | Request::Unread { .. }
+        | Request::KeepUnread { .. }
+        | Request::Untold { .. } => 2,
+        Request::Scan(scan) => match scan.what {
+            ScanOf::List { .. }
+            | ScanOf::Channels { .. }
+            | ScanOf::ChannelsOf { .. }
+            | ScanOf::Users { .. }
+            | ScanOf::User { .. }
+            | ScanOf::Devices { .. }
+            | ScanOf::DevicesOf { .. }
+            | ScanOf::Conversations { .. }
+            | ScanOf::ChannelMessages { .. }
+            | ScanOf::Messages { .. } => 0,
+        },
+    }
+}
+
+fn needed_by_response(response: &ShardResponse) -> u64 {
+    match response {
+        ShardResponse::Welcome { .. }
+        | ShardResponse::Code(_)
+        | ShardResponse::NotLeader
+        | ShardResponse::OpensSender
+        | ShardResponse::Uids(_) => 0,
+        ShardResponse::Reply(reply) => needed_by_reply(reply),
+    }
+}
+
+fn needed_by_reply(reply: &Reply) -> u64 {
+    match reply {
+        Reply::Done
+        | Reply::Refused(_)
+        | Reply::Sent { .. }
+        | Reply::LastSeq(_)
+        | Reply::Messages(_)
+        | Reply::Summaries(_)
+        | Reply::KnownSummaries(_)
+        | Reply::Homes(_)
+        | Reply::List(_)
+        | Reply::Info(_)
+        | Reply::Online(_)
+        | Reply::Conversations(_)
+        | Reply::Connections(_)
+        | Reply::Vars(_)
+        | Reply::ClusterKeys(_)
+        | Reply::Found(_)
+        | Reply::Event(_)
+        | Reply::StreamClaim(_)
+        | Reply::Streams(_)
+        | Reply::Scanned(_) => 0,
+        Reply::CommandPositions(_)
+        | Reply::Busiest(_)
+        | Reply::Unread(_)
+        | Reply::Untold { .. } => 2,
+        Reply::Failed(failure) => match failure {
+            Failure::Timeout
+            | Failure::NoLeader
+            | Failure::Busy
+            | Failure::Storage
+            | Failure::TooLarge => 0,
+        },
+        Reply::StreamRefused(refusal) => match refusal {
+            StreamRefusal::Closed
+            | StreamRefusal::Mismatch
+            | StreamRefusal::TooLarge
+            | StreamRefusal::TooManyLanes
+            | StreamRefusal::Unclaimed => 0,
+        },
+    }
+}
+
+fn needed_by_content(content: &Content) -> u64 {
+    match content {
+        Content::Deliver { .. }
+        | Content::FanOut { .. }
+        | Content::Push { .. }
+        | Content::Kick { .. }
+        | Content::EndSessions { .. }
+        | Content::SendBan { .. }
+        | Content::Systems { .. } => 0,
+        Content::DeviceNamed { .. } => 2,
+    }
+}
+
+fn needed_by_action(action: ConversationAction) -> u64 {
+    match action {
+        ConversationAction::OpenIfAbsent { .. }
+        | ConversationAction::Reopen { .. }
+        | ConversationAction::ReadTo { .. }
+        | ConversationAction::DeleteTo { .. }
+        | ConversationAction::Remove
+        | ConversationAction::AckTo { .. } => 0,
+        ConversationAction::Join { .. }
+        | ConversationAction::Leave
+        | ConversationAction::Hide
+        | ConversationAction::Show
+        | ConversationAction::Begin { .. } => 2,
+    }
 }
 
 /// The end of a buffer that others have written to.
@@ -180,10 +352,9 @@ mod tests {
 
     use super::*;
     use crate::{
-        envelope::{Announced, Content, Except, Question, SendTask},
+        envelope::{Announced, Except, SendTask},
         id::{ConnId, NodeId, SessionAddr},
         message::Message,
-        request::Request,
     };
 
     /// An archive is as large as the largest variant: releases side by side read each other's while that stays. The sizes
@@ -200,6 +371,17 @@ mod tests {
         assert_eq!(size_of::<Archived<Message>>(), 88);
         assert_eq!(size_of::<Archived<Question>>(), 19);
         assert_eq!(size_of::<Archived<Announced>>(), 34);
+    }
+
+    #[test]
+    fn an_envelope_needs_the_level_of_what_it_contains() {
+        let content = Content::DeviceNamed { conn: ConnId(7) };
+        assert_eq!(needs(&Envelope::Parcel { receipt: None, content }), 2);
+        let response = Box::new(ShardResponse::Reply(Reply::Unread(None)));
+        assert_eq!(needs(&Envelope::Response { id: 1, response }), 2);
+        let request = ShardRequest::Api(Request::Unread { uid: "ann".into(), new: None });
+        assert_eq!(needed_by(&request), implied_by(3));
+        assert_eq!(needs(&greeting()), 0);
     }
 
     /// As the first release has it.

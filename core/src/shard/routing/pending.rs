@@ -184,7 +184,10 @@ impl Context {
         let due_ms = match to {
             To::Slot(slot) if !self.routing.can_reach(slot) => Some(WHEN_TOLD),
             // It may not have said yet what it reads.
-            To::Slot(slot) if !self.routing.is_read_by_leader(slot, needed) => {
+            To::Slot(slot)
+                if needed > link::implied_by(self.format)
+                    && !self.routing.is_read_by_leader(slot, needed) =>
+            {
                 Some(self.now.mono_ms + RETRY_MS)
             }
             To::Slot(_) | To::Shard(_) => None,

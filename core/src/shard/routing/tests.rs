@@ -101,7 +101,7 @@ fn what_waits_for_another_node_is_bounded_with_its_names() {
 fn whoever_asks_hears_whether_anybody_leads() {
     for is_refused in [false, true] {
         let (mut ctx, slot) = follower();
-        let request = ShardRequest::Api(Request::Busiest);
+        let request = ShardRequest::Api(Request::Vars);
         let id = ctx.ask(request, To::Slot(slot), Requester::Api(RequestToken(1)));
         if is_refused {
             assert!(
