@@ -59,9 +59,10 @@ impl Queue {
     /// Its share, in 32nds of the budget.
     const fn share(self) -> usize {
         match self {
-            Self::Admission | Self::Delivery => 1,
-            Self::Sends | Self::Requests | Self::Storage => 2,
-            Self::Membership | Self::Redelivery | Self::Unacked | Self::LinkOutput => 4,
+            Self::Admission => 1,
+            Self::Sends | Self::Requests | Self::Delivery | Self::Storage => 2,
+            Self::Redelivery => 3,
+            Self::Membership | Self::Unacked | Self::LinkOutput => 4,
             Self::ClientOutput => 8,
         }
     }

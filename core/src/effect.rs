@@ -321,6 +321,8 @@ pub struct Inbox {
     pub events: Vec<Event>,
     /// The bytes that [`Event::Bytes`] points at.
     pub bytes: Vec<u8>,
+    /// Set by the driver while client output is above its watermark: fan-out and retransmission should wait.
+    pub is_output_congested: bool,
 }
 
 impl Inbox {

@@ -9,6 +9,7 @@
 //! Everything else heals by itself: it is told again when a link comes up or a leader changes.
 
 mod parcel;
+mod recipients;
 mod request;
 mod send;
 
@@ -22,9 +23,10 @@ use crate::{
     message::SharedMessage,
 };
 
-pub(crate) use self::parcel::Plan;
+pub(crate) use self::recipients::Plan;
 pub use self::{
-    parcel::{Conns, Content, Except, Part, Parts, Receipt},
+    parcel::{Conns, Content, Except, Receipt},
+    recipients::{MemberDelta, Part, Parts, SetVersion, Uids},
     request::{JwtLogin, Login, Question, ShardRequest, ShardResponse},
     send::{Changed, Epoch, Origin, SendOutcome, SendTask},
 };
@@ -198,4 +200,6 @@ pub enum Envelope {
         task: Arc<SendTask>,
         changed: Box<Changed>,
     },
+    /// Back to the sender of parcels: those up to `number` have been received and no longer occupy its window.
+    Credit { by: ShardAddr, number: u64 },
 }

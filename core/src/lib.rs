@@ -26,6 +26,7 @@ pub mod id;
 pub mod import;
 pub mod link;
 pub mod map;
+pub mod members;
 pub mod message;
 pub mod networks;
 pub mod notice;

@@ -28,8 +28,10 @@ use crate::{
 pub const VERSION: u8 = 1;
 
 /// What is read beyond the envelopes of the first release. 1: [`Envelope::Missed`]; 2:
-/// [`Envelope::Undelivered`]; 3: [`ShardRequest::JwtLogin`], [`Envelope::SendChanged`].
-pub const READS: u64 = 3;
+/// [`Envelope::Undelivered`]; 3: [`ShardRequest::JwtLogin`], [`Envelope::SendChanged`]; 4: flow control.
+pub const READS: u64 = 4;
+/// The level of [`Envelope::Credit`], cached member sets and bulk pushes.
+pub(crate) const FLOW_CONTROL: u64 = 4;
 /// From there on messages are read that a hook has changed.
 pub(crate) const CHANGED: u64 = 3;
 /// The level of what never leaves its node.
@@ -93,6 +95,7 @@ pub fn needs(envelope: &Envelope) -> u64 {
         Envelope::Missed { .. } => 1,
         Envelope::Undelivered { .. } => 2,
         Envelope::SendChanged { .. } => CHANGED,
+        Envelope::Credit { .. } => FLOW_CONTROL,
         Envelope::Spent(_) => NODE_LOCAL,
         Envelope::Sent { outcome, .. } => match outcome {
             SendOutcome::Done { .. } | SendOutcome::Again => 0,
@@ -116,6 +119,7 @@ pub(crate) fn needed_by(request: &ShardRequest) -> u64 {
     match request {
         ShardRequest::Login(_) | ShardRequest::Absent { .. } | ShardRequest::Recipients { .. } => 0,
         ShardRequest::JwtLogin(_) => 3,
+        ShardRequest::Online { .. } => FLOW_CONTROL,
         ShardRequest::Question(question) => match question {
             Question::Person { .. } | Question::Member { .. } | Question::Commands { .. } => 0,
         },
@@ -247,6 +251,12 @@ fn needed_by_content(content: &Content) -> u64 {
         | Content::SendBan { .. }
         | Content::Systems { .. } => 0,
         Content::DeviceNamed { .. } => 2,
+        Content::BulkPush { .. }
+        | Content::Members(_)
+        | Content::ForgetMembers { .. }
+        | Content::DeliverCached { .. }
+        | Content::FindOnline { .. }
+        | Content::FindOnlineCached { .. } => FLOW_CONTROL,
     }
 }
 

@@ -67,8 +67,16 @@ pub struct Settings {
     pub budget: Budget,
     /// Bytes that may wait in a slot's accumulator.
     pub accumulator_size_max: usize,
-    /// Bytes of messages that each replica of a slot keeps until they are delivered.
-    pub undelivered_size_max: usize,
+    /// Larger channels have versioned member sets; smaller ones send their member list with each message.
+    pub inline_members_max: usize,
+    /// A message for more recipients on one shard is queued and written in slices.
+    pub direct_recipients_max: usize,
+    /// Bytes of parcels in flight to a remote shard, divided by this node's shard count (by eight at most).
+    pub link_window: usize,
+    /// The largest window of a channel, in messages. Sessions must remember as many seqs to recognize redeliveries.
+    pub channel_window_max: usize,
+    /// Unacknowledged sends at which a connection is paused, whatever their size.
+    pub connection_window_max: usize,
     /// An entry is proposed when this many bytes have gathered.
     pub entry_size_target: usize,
     /// Bytes of channels and users that a shard keeps in memory, about.
@@ -160,7 +168,11 @@ impl Default for Settings {
             dedupe_window: DedupeWindow { count_max: 16_384, ms: 15 * 60_000 },
             budget: Budget::default(),
             accumulator_size_max: 4 << 20,
-            undelivered_size_max: 256 << 10,
+            inline_members_max: 128,
+            direct_recipients_max: 32,
+            link_window: 512 << 10,
+            channel_window_max: 1_024,
+            connection_window_max: 1_024,
             entry_size_target: 64 << 10,
             cache_size_max: 128 << 20,
             state_queue_size_max: 64 << 20,

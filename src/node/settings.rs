@@ -89,7 +89,6 @@ pub(super) fn core(config: &Config, slots: Slots) -> Settings {
             ms: ms(config.dedupe.time_max),
         },
         accumulator_size_max: limits.accumulator_max.saturating_mul(share.into()),
-        undelivered_size_max: usual.undelivered_size_max.saturating_mul(share.into()),
         entry_size_target: config.batching.size_max,
         cache_size_max: limits.cache_max,
         state_queue_size_max: limits.state_queue_max,

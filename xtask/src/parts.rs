@@ -5,12 +5,14 @@ use std::{collections::BTreeSet, fs, path::Path};
 use anyhow::{Context, Result};
 
 /// What every part is handed, and how parts leave each other work.
-const COMMON: &[&str] = &["busiest", "context", "hooks", "ids", "limits", "routing", "task"];
+const COMMON: &[&str] =
+    &["busiest", "context", "flow", "hooks", "ids", "limits", "routing", "task"];
 
 /// Part → other parts that it may use. Tasks name what all of them hand on, and may name any.
 const PARTS: &[(&str, &[&str])] = &[
     ("context", &[]),
     ("busiest", &[]),
+    ("flow", &[]),
     ("hooks", &["slot"]),
     ("ids", &[]),
     ("routing", &[]),

@@ -5,42 +5,15 @@ use std::sync::Arc;
 use rkyv::{Archive, Deserialize, Serialize, with};
 use smallvec::SmallVec;
 
-use super::Epoch;
+use super::{Epoch, MemberDelta, Part, Parts, SetVersion};
 use crate::{
     entry::{AsText, AsTexts, Shared},
-    id::{ChannelId, ConnId, Name, SessionAddr, ShardAddr, SlotId},
-    map::Map,
+    id::{ChannelId, ConnId, Name, SessionAddr, ShardAddr, SlotId, names_size},
     message::SharedMessage,
 };
 
-/// Uids of one slot.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Part {
-    pub slot: SlotId,
-    #[rkyv(with = AsTexts)]
-    pub uids: Arc<[Name]>,
-}
-
-/// Recipients grouped by slot.
-pub(crate) type Plan = Arc<[Part]>;
-
-/// The recipients that one shard leads. Mostly they stand in the envelope itself: memory that one core takes and another
-/// frees is dear.
-pub type Parts = SmallVec<[Part; 1]>;
-
 /// Connections of one shard, kept like [`Parts`].
 pub type Conns = SmallVec<[ConnId; 2]>;
-
-impl Part {
-    /// Groups uids by slot.
-    pub(crate) fn plan(uids: Vec<Name>, slot_count: u16) -> Plan {
-        let mut groups: Map<SlotId, Vec<Name>> = Map::default();
-        for uid in uids {
-            groups.entry(SlotId::of(&uid, slot_count)).or_default().push(uid);
-        }
-        groups.into_iter().map(|(slot, uids)| Self { slot, uids: uids.into() }).collect()
-    }
-}
 
 /// What a shard must take in order, and exactly as far as it says.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -99,14 +72,94 @@ pub enum Content {
     },
     /// To the session's shard: a back end has named its device, which has positions of its own in commands from
     /// now on.
-    DeviceNamed { conn: ConnId },
+    DeviceNamed {
+        conn: ConnId,
+    },
+    /// As [`Self::Push`], but queued and written in slices.
+    BulkPush {
+        #[rkyv(with = Shared)]
+        message: SharedMessage,
+        conns: Arc<[ConnId]>,
+    },
+    /// Updates a member set that the receiver caches for the sender.
+    Members(Box<MemberDelta>),
+    /// Evicts these channels from that cache.
+    ForgetMembers {
+        channels: Vec<ChannelId>,
+    },
+    /// As [`Self::Deliver`], to cached member sets of the message's channel.
+    DeliverCached {
+        #[rkyv(with = Shared)]
+        message: SharedMessage,
+        sets: Vec<SetVersion>,
+        except: Except,
+    },
+    /// Carries a [`ShardRequest::Online`](super::ShardRequest::Online) to another node, as the next variant.
+    FindOnline {
+        id: u64,
+        channel: ChannelId,
+        part: Part,
+    },
+    FindOnlineCached {
+        id: u64,
+        channel: ChannelId,
+        set: SetVersion,
+    },
 }
 
 impl Content {
+    /// The channel whose order it must keep; `None`: it goes ahead of messages.
+    pub(crate) fn channel(&self) -> Option<&ChannelId> {
+        match self {
+            Self::Deliver { message, .. }
+            | Self::FanOut { message, .. }
+            | Self::Push { message, .. }
+            | Self::BulkPush { message, .. }
+            | Self::DeliverCached { message, .. } => Some(&message.channel),
+            Self::FindOnline { channel, .. } | Self::FindOnlineCached { channel, .. } => {
+                Some(channel)
+            }
+            Self::Kick { .. }
+            | Self::EndSessions { .. }
+            | Self::SendBan { .. }
+            | Self::Systems { .. }
+            | Self::DeviceNamed { .. }
+            | Self::Members(_)
+            | Self::ForgetMembers { .. } => None,
+        }
+    }
+
+    /// Approximate bytes on a link.
+    pub(crate) fn size(&self) -> usize {
+        const RECORD: usize = 176;
+        match self {
+            Self::Deliver { message, parts, .. } => {
+                message.size() + parts.iter().map(|part| part.uids.size()).sum::<usize>()
+            }
+            Self::FanOut { message, base, .. } => message.size() + base.id.len(),
+            Self::Push { message, conns } => message.size() + size_of_val(&**conns),
+            Self::BulkPush { message, conns } => message.size() + size_of_val(&**conns),
+            Self::DeliverCached { message, sets, .. } => message.size() + size_of_val(&**sets),
+            Self::EndSessions { conns, .. } => RECORD + size_of_val(&**conns),
+            Self::Systems { uids, .. } => RECORD + names_size(uids),
+            Self::Members(delta) => RECORD + names_size(&delta.added) + names_size(&delta.removed),
+            Self::ForgetMembers { channels } => {
+                RECORD + channels.iter().map(|channel| channel.id.len()).sum::<usize>()
+            }
+            Self::FindOnline { channel, .. } | Self::FindOnlineCached { channel, .. } => {
+                RECORD + channel.id.len()
+            }
+            Self::Kick { .. } | Self::SendBan { .. } | Self::DeviceNamed { .. } => RECORD,
+        }
+    }
+
     /// The same with every time turned ([`Except::turned`]).
     #[must_use]
     pub fn turned(mut self, clock_ms: i64) -> Self {
-        if let Self::Deliver { except, .. } | Self::FanOut { except, .. } = &mut self {
+        if let Self::Deliver { except, .. }
+        | Self::FanOut { except, .. }
+        | Self::DeliverCached { except, .. } = &mut self
+        {
             *except = except.turned(clock_ms);
         }
         self

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::Part;
 use crate::{
     code::Code,
     entry::{AsText, AsTexts},
@@ -86,6 +87,9 @@ pub enum ShardRequest {
     Recipients { channel: ChannelId },
     /// The same of one whose JWT was good. Not for a node that does not read it ([`crate::link::reads`]).
     JwtLogin(Box<JwtLogin>),
+    /// Which members of this set have a master session? The complement of [`Self::Absent`] for large channels. Between
+    /// nodes it travels as a parcel, in order to use the member cache.
+    Online { channel: ChannelId, part: Part },
 }
 
 impl ShardRequest {
@@ -101,7 +105,7 @@ impl ShardRequest {
                 sender.len() + channel.id.len()
             }
             Self::Absent { uids } => names_size(uids),
-            Self::Recipients { channel } => channel.id.len(),
+            Self::Recipients { channel } | Self::Online { channel, .. } => channel.id.len(),
         };
         256 + names
     }
@@ -130,6 +134,6 @@ pub enum ShardResponse {
     NotLeader,
     /// To [`Question::Commands`]: success, and the command's entry makes the sender's row.
     OpensSender,
-    /// To [`ShardRequest::Absent`] and [`ShardRequest::Recipients`].
+    /// To [`ShardRequest::Absent`], [`ShardRequest::Online`] and [`ShardRequest::Recipients`].
     Uids(#[rkyv(with = AsTexts)] Arc<[Name]>),
 }

@@ -44,6 +44,13 @@ impl Shard {
         ctx.out.effects.push(Effect::LeaderKnown { slot, leader });
         self.presence.begin(ctx, slot);
         self.delivery.send_unrouted(ctx, slot);
+        if self.slots.has_dropped_undelivered(slot) {
+            ctx.warn(format!("{slot}: redelivery buffer overflowed before failover; closing sessions so that clients resync"));
+            let slots: Vec<SlotId> = (0..ctx.settings.slot_count).map(SlotId).collect();
+            for shard in ctx.routing.shards_known() {
+                self.delivery.miss(ctx, shard, Vec::new(), slots.clone());
+            }
+        }
         // What the last leader may not have delivered (G8).
         for kept in kept {
             self.deliver_kept(slot, kept);
@@ -85,6 +92,7 @@ impl Shard {
         for (task, epoch) in self.store.take_gated(slot, ctx.settings.slot_count) {
             self.send_gate.send_again(ctx, slot, &task, epoch);
         }
+        self.send_gate.return_waiting(ctx, slot);
         self.slots.resign(ctx, slot);
         self.presence.end(slot);
         self.delivery.leave_slot(ctx, slot);

@@ -7,8 +7,8 @@ use rand_chacha::ChaCha12Rng;
 use rand_core::{RngCore as _, SeedableRng as _};
 
 use super::{
-    busiest::Busiest, hooks::Hooks, ids::MessageIds, limits::SendLimits, routing::Routing,
-    task::Task,
+    busiest::Busiest, flow::Flow, hooks::Hooks, ids::MessageIds, limits::SendLimits,
+    routing::Routing, task::Task,
 };
 use crate::{
     channel_info::kind,
@@ -48,6 +48,9 @@ pub(crate) struct Context {
     pub(crate) routing: Routing,
     pub(crate) vars: Vars,
     pub(crate) busiest: Busiest,
+    pub(crate) flow: Flow,
+    /// Bytes that all sessions retain for retransmission.
+    pub(crate) unacked_size: usize,
     pub(crate) limits: SendLimits,
     /// Sends that wait for a verdict.
     pub(crate) hooks: Hooks,
@@ -138,6 +141,8 @@ impl Context {
             routing: Routing::new(&settings),
             vars: Vars::default(),
             busiest: Busiest::default(),
+            flow: Flow::new(&settings),
+            unacked_size: 0,
             limits: SendLimits::new(&settings),
             hooks: Hooks::new(settings.has_hook),
             acks: VecDeque::new(),

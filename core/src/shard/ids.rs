@@ -7,6 +7,11 @@ const COUNTER_BITS: u32 = 12;
 /// Ids that come faster than a clock that stands has numbers for have so much more time.
 const SPARE_MS: i64 = 1_000;
 
+/// The time between two ids, in milliseconds.
+pub(crate) fn ms_between(id: i64, other: i64) -> u64 {
+    id.abs_diff(other) >> (NODE_BITS + COUNTER_BITS)
+}
+
 /// Makes ids: milliseconds, node, counter. The shards of a node share the counter's values by
 /// their low bits. A clock that stands or goes back is outrun, never followed, and so is one from before the ids began.
 #[derive(Debug)]

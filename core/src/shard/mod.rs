@@ -9,6 +9,7 @@
 //! | `session` | connections: log-ins, sends, pushes, acknowledgements; `hooks`: sends that somebody outside judges |
 //! | `presence` | who is logged in where |
 //! | `channel` | members, lists and flags: who may write; command cursors |
+//! | `flow` | channel windows, and the sends that wait for them |
 //! | `slot` | entries proposed, committed and applied; what other slots have to take over |
 //! | `delivery` | the way of a message to sessions anywhere |
 //! | `store` | rows in memory, and reads that are under way |
@@ -20,6 +21,7 @@ mod channel;
 mod cluster;
 mod context;
 mod delivery;
+mod flow;
 mod hooks;
 mod ids;
 mod limits;
@@ -55,12 +57,13 @@ use self::{
     webhook::{Sources, Webhook},
 };
 use crate::{
+    budget::{Queue, Usage},
     effect::{Event, Inbox, Now, Outbox, Stepped},
     envelope::{Changed, Envelope},
     id::{ShardId, SlotId},
     link,
     notice::tell,
-    request::{HookVars, Vars},
+    request::{FlowVars, HookVars, Vars},
     settings::Settings,
 };
 
@@ -71,6 +74,9 @@ pub const CLUSTER_SLOT: SlotId = SlotId(u16::MAX);
 
 /// How often what is kept is looked after while there is any.
 const HOUSEKEEPING_MS: u64 = 500;
+
+/// How soon fan-out is tried again while client sockets are congested.
+const CONGESTION_MS: u64 = 2;
 
 /// One core's share of a node. Reachable from one thread; does nothing but [`Shard::step`].
 pub struct Shard {
@@ -147,7 +153,7 @@ impl Shard {
             self.slots.apply_ready(&mut self.ctx, &mut self.store, slot);
             self.do_tasks();
         }
-        let Inbox { events, bytes } = inbox;
+        let Inbox { events, bytes, .. } = inbox;
         let looks_closely = events.is_empty() || now.mono_ms >= self.next_housekeeping_ms;
         for event in events.drain(..) {
             if let Event::Bytes { conn, range } = event {
@@ -160,13 +166,20 @@ impl Shard {
             }
             self.do_tasks();
         }
+        self.sessions.resume(&mut self.ctx);
         self.take_sends();
         self.on_time();
         self.settle();
         self.do_tasks();
         self.delivery.deliver_small(&mut self.ctx, &self.presence, &mut self.sessions);
-        self.delivery.deliver_slices(&mut self.ctx, &self.presence, &mut self.sessions);
+        self.delivery.deliver_bulk(&mut self.ctx, &self.presence);
         self.do_tasks();
+        let is_congested = inbox.is_output_congested;
+        if !is_congested {
+            self.delivery.write_slices(&mut self.ctx, &mut self.sessions);
+            self.sessions.repeat_unacked(&mut self.ctx);
+        }
+        self.admit_waiting();
         let completions = &mut self.delivery.completions;
         self.slots.flush(&mut self.ctx, |slot, applied| completions.news(slot, applied));
         self.delivery.send_receipts(&mut self.ctx);
@@ -176,8 +189,30 @@ impl Shard {
         std::mem::swap(&mut self.ctx.out, outbox);
         // The answer is in all slots, too many to ask after every event.
         self.may_be_busy = !looks_closely || self.is_busy();
-        let more = self.delivery.has_jobs() || self.slots.has_work();
-        Stepped { more, wake_at_ms: self.wake_at_ms() }
+        let has_output = self.delivery.has_pushes() || self.sessions.is_retransmitting();
+        let more = self.has_work() || (has_output && !is_congested);
+        let retry_ms = (has_output && is_congested).then_some(now.mono_ms + CONGESTION_MS);
+        Stepped { more, wake_at_ms: self.wake_at_ms(retry_ms) }
+    }
+
+    /// Whether there is work that needs neither an event nor room in client sockets.
+    fn has_work(&self) -> bool {
+        self.delivery.has_jobs()
+            || self.delivery.completions.has_urgent_receipts()
+            || self.slots.has_work()
+            || self.ctx.flow.has_work()
+            || self.sessions.has_resumable()
+    }
+
+    /// Fills the channel windows that have room, then rejects the sends that cannot wait any longer.
+    fn admit_waiting(&mut self) {
+        if self.ctx.flow.shed_at_ms().is_some() || self.ctx.flow.has_work() {
+            while self.send_gate.admit_next(&mut self.ctx, judge!(self)) {
+                self.do_tasks();
+            }
+            self.send_gate.shed(&mut self.ctx);
+        }
+        self.do_tasks();
     }
 
     /// Has the SENDs that were read go on, before something else may end their sessions.
@@ -294,6 +329,7 @@ impl Shard {
             Envelope::Delivered { by, number, later } => {
                 self.delivery.on_delivered(ctx, by, number, &later);
             }
+            Envelope::Credit { by, number } => self.delivery.on_credit(ctx, by, number),
             Envelope::NotHome { by, epoch, slots, .. } => {
                 self.delivery.on_not_home(ctx, by, epoch, &slots);
             }
@@ -345,6 +381,7 @@ impl Shard {
             self.next_housekeeping_ms = ctx.now.mono_ms + HOUSEKEEPING_MS;
             self.slots.answer_overdue(ctx);
             ctx.answer_overdue_sends();
+            ctx.flow.forget_idle(ctx.now.mono_ms);
             self.delivery.look_after_parcels(ctx);
             let completions = &mut self.delivery.completions;
             let delivered = |slot, applied| completions.news_if_untold(slot, applied);
@@ -363,9 +400,11 @@ impl Shard {
     }
 
     /// When something is due though nothing happens.
-    fn wake_at_ms(&self) -> Option<u64> {
+    fn wake_at_ms(&self, retry_ms: Option<u64>) -> Option<u64> {
         let routing = &self.ctx.routing;
         let due = [
+            retry_ms,
+            self.ctx.flow.shed_at_ms(),
             self.sessions.wake_at_ms(),
             routing.next_deadline_ms(),
             routing.next_due_ms(),
@@ -389,6 +428,7 @@ impl Shard {
                 && self.slots.are_idle(&self.ctx)
         };
         !self.delivery.has_jobs()
+            && !self.delivery.has_pushes()
             && self.ctx.caller_count() == 0
             && self.ctx.routing.send_count() == 0
             && self.ctx.hooks.count() == 0
@@ -408,6 +448,26 @@ impl Shard {
         )
     }
 
+    fn flow_vars(&self) -> FlowVars {
+        let Context { flow, routing, now, .. } = &self.ctx;
+        let (waiting_size, windowed_size) = flow.sizes();
+        let mut usage = Usage::default();
+        usage.set(Queue::Sends, routing.sends_size());
+        usage.set(Queue::Requests, routing.requests_size());
+        usage.set(Queue::Admission, waiting_size);
+        usage.set(Queue::Delivery, windowed_size + self.delivery.size());
+        usage.set(Queue::Membership, self.delivery.membership_size());
+        usage.set(Queue::Redelivery, self.slots.undelivered_size());
+        usage.set(Queue::Unacked, self.ctx.unacked_size);
+        usage.set(Queue::Storage, self.slots.state_queue_size());
+        FlowVars {
+            usage,
+            backlog_age_ms: flow.backlog_age_ms(now.mono_ms),
+            channels_throttled: flow.throttled_count(now.mono_ms) as u64,
+            ..self.ctx.vars.flow
+        }
+    }
+
     fn vars(&self) -> Vars {
         let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
         let (connections, sessions, unacked) = self.sessions.counts();
@@ -424,6 +484,7 @@ impl Shard {
             streams_cached: count(streams),
             sends_waiting: count(self.ctx.routing.send_count()),
             hooks: HookVars { waiting: count(self.ctx.hooks.count()), ..self.ctx.vars.hooks },
+            flow: self.flow_vars(),
             notices: led().map(|(_, slot)| slot.notices().count()).sum(),
             notices_size: led().map(|(_, slot)| slot.notices().size()).sum(),
             ..self.ctx.vars

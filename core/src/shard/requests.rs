@@ -105,6 +105,10 @@ impl Shard {
             ShardRequest::Absent { uids } => {
                 webhook::on_absent_request(ctx, &self.presence, caller, uids);
             }
+            ShardRequest::Online { channel, part } => {
+                let response = self.delivery.find_online(ctx, &self.presence, (channel, part));
+                ctx.respond(caller, response);
+            }
             ShardRequest::Recipients { channel } => {
                 webhook::on_recipients_request(ctx, &mut self.store, (caller, &request), channel);
             }

@@ -107,6 +107,10 @@ impl Shard {
                 };
                 self.send_gate.on_verdict(ctx, judge!(self), (id, &channel), verdict);
             }
+            Requester::Rejections { channel, from, epoch } => {
+                let has_arrived = matches!(response, ShardResponse::Uids(_));
+                self.send_gate.on_confirmation(ctx, (&channel, from, epoch), has_arrived);
+            }
             Requester::Unacked { uid, messages } => {
                 webhook::tell_unacked(ctx, &uid, messages, &response);
             }

@@ -120,9 +120,11 @@ fn tell_to(
 ) {
     let Some(version) = slots.get(CLUSTER_SLOT).map(|state| match completion {
         Completion::Callers(_, index) => index,
-        Completion::None | Completion::Entry(..) | Completion::Parcel(_) | Completion::Ended(_) => {
-            state.applied()
-        }
+        Completion::None
+        | Completion::Entry(..)
+        | Completion::Message(_)
+        | Completion::Parcel(_)
+        | Completion::Ended(_) => state.applied(),
     }) else {
         return;
     };

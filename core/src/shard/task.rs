@@ -102,8 +102,8 @@ pub(crate) enum Task {
     Unacknowledged {
         uid: Name,
         messages: Vec<SharedMessage>,
-        /// Its connection is over; else it is silent, and they are too many.
-        is_lost: bool,
+        /// The connection, if it is over; else it is silent, and they are too many.
+        lost: Option<ConnId>,
     },
     /// A session began or ended.
     Status(Box<StatusChange>),
@@ -171,4 +171,13 @@ pub(crate) enum Completion {
     Parcel(Receipt),
     /// Deliveries that went by at sessions which another shard has to end.
     Ended(u64),
+    /// A channel's window, and after it the completion with which the message's delivery began.
+    Message(u64),
+}
+
+impl Completion {
+    /// Whether the delivery started on this shard, so that no other retains it for a new presence owner.
+    pub(crate) fn is_own_message(self) -> bool {
+        matches!(self, Self::Entry(..) | Self::Message(_))
+    }
 }

@@ -3,7 +3,9 @@
 use super::{
     Shard,
     channel::Judge,
-    judge, sources, systems,
+    judge,
+    routing::Caller,
+    sources, systems,
     task::{Completion, FanOut, Task},
     webhook::{self, Sources},
 };
@@ -21,7 +23,7 @@ impl Shard {
             while let Some((origin, outcome)) = self.ctx.acks.pop_front() {
                 self.sessions.acknowledge(&mut self.ctx, origin, outcome);
             }
-            self.ctx.is_overloaded = self.delivery.is_overloaded();
+            self.ctx.is_overloaded = self.delivery.is_overloaded(&self.ctx);
             let Some(task) = self.ctx.local.pop_front() else {
                 return;
             };
@@ -99,8 +101,11 @@ impl Shard {
             }
             Task::Miss { at, conns, slots } => self.delivery.miss(ctx, at, conns, slots),
             Task::UsersKnown { slot } => self.delivery.release_held(slot),
-            Task::Unacknowledged { uid, messages, is_lost } => {
-                webhook::on_unacked(ctx, &uid, messages, is_lost);
+            Task::Unacknowledged { uid, mut messages, lost } => {
+                if let Some(conn) = lost {
+                    messages.extend(self.delivery.unwritten(conn).cloned());
+                }
+                webhook::on_unacked(ctx, &uid, messages, lost.is_some());
             }
             Task::Status(change) => webhook::on_status(ctx, &mut self.slots, *change),
             Task::NewNotices { slot, notices } => {
@@ -135,7 +140,24 @@ impl Shard {
                 let fan_out = FanOut { message, base, except, completion };
                 self.delivery.on_fan_out(ctx, &mut self.store, fan_out);
             }
-            Content::Push { message, conns } => self.sessions.push(ctx, &message, &conns),
+            Content::Push { message, conns } => {
+                self.delivery.push(ctx, &mut self.sessions, (&message, &conns), completion);
+            }
+            Content::BulkPush { message, conns } => {
+                self.delivery.queue_push(message, conns, completion);
+            }
+            Content::FindOnline { id, channel, part } => {
+                if let Completion::Parcel(receipt) = completion {
+                    let response =
+                        self.delivery.find_online(ctx, &self.presence, (&channel, &part));
+                    ctx.respond(Caller { from: receipt.from, id }, response);
+                }
+            }
+            // `take_parcel` resolves these; outside a numbered stream they have no meaning.
+            Content::Members(_)
+            | Content::ForgetMembers { .. }
+            | Content::DeliverCached { .. }
+            | Content::FindOnlineCached { .. } => {}
             Content::Kick { conn, text } => self.sessions.kick(ctx, conn, text.as_deref()),
             Content::EndSessions { conns, slots } => {
                 self.sessions.end_out_of_step(ctx, conns, &slots);

@@ -16,6 +16,7 @@ use jindou_core::{
     channel_info::ChannelInfo,
     effect::{Committed, Effect, Event, Inbox, Now, Outbox, PeerState, Place, Port, TERMS_SKIPPED},
     entry,
+    envelope::Envelope,
     hook::Verdict,
     id::{ChannelId, ConnId, LogId, Name, NodeId, ShardId, SlotId},
     link,
@@ -81,6 +82,14 @@ pub(crate) struct Nodes {
     pub(crate) first_release: BTreeSet<usize>,
     /// A shard of a node that gets no turn.
     pub(crate) standing: Option<(usize, ShardId)>,
+    /// A node whose client sockets take no fan-out.
+    pub(crate) congested: Option<usize>,
+    /// Connections that their shard does not want read.
+    pub(crate) paused: BTreeSet<Client>,
+    /// Bytes sent between nodes, those of parcels among them, and bytes written to clients.
+    pub(crate) link_bytes: usize,
+    pub(crate) parcel_bytes: usize,
+    pub(crate) client_bytes: usize,
     pub(crate) hold_commits: bool,
     held: VecDeque<(usize, SlotId, u64, Bytes)>,
     outputs: BTreeMap<Client, Vec<u8>>,
@@ -105,12 +114,24 @@ pub(crate) fn node_id(node: usize) -> NodeId {
 impl Nodes {
     /// `shards` by node; the first `replicas` nodes have a replica of each slot.
     pub(crate) fn new(shards: &[u16], replicas: usize, slot_count: u16) -> Self {
+        Self::with(shards, replicas, slot_count, |_| {})
+    }
+
+    /// The same with other settings on all nodes.
+    pub(crate) fn with(
+        shards: &[u16],
+        replicas: usize,
+        slot_count: u16,
+        change: impl Fn(&mut Settings),
+    ) -> Self {
+        let mut settings = Settings::default();
+        change(&mut settings);
         let nodes = (0..shards.len()).map(|n| Node {
             settings: Arc::new(Settings {
                 node: node_id(n),
                 shard_count: shards[n],
                 slot_count,
-                ..Settings::default()
+                ..settings.clone()
             }),
             shards: Vec::new(),
             inboxes: Vec::new(),
@@ -133,6 +154,11 @@ impl Nodes {
             stale: BTreeSet::new(),
             first_release: BTreeSet::new(),
             standing: None,
+            congested: None,
+            paused: BTreeSet::new(),
+            link_bytes: 0,
+            parcel_bytes: 0,
+            client_bytes: 0,
             hold_commits: false,
             held: VecDeque::new(),
             outputs: BTreeMap::new(),
@@ -367,6 +393,7 @@ impl Nodes {
                 }
                 let of = &mut self.nodes[node];
                 let mut inbox = std::mem::take(&mut of.inboxes[shard]);
+                inbox.is_output_congested = self.congested == Some(node);
                 busy |= !inbox.is_empty();
                 let mut outbox = Outbox::default();
                 let stepped = of.shards[shard].step(self.now, &mut inbox, &mut outbox);
@@ -452,6 +479,7 @@ impl Nodes {
                 Effect::Write { conn, range } => {
                     let client = Client { node, conn };
                     assert!(!self.closed.contains(&client), "a write after the close");
+                    self.client_bytes += range.len();
                     self.outputs.entry(client).or_default().extend_from_slice(&bytes[range]);
                 }
                 Effect::Close { conn } => {
@@ -466,6 +494,10 @@ impl Nodes {
                     if self.can_talk(node, to) && !(is_first && is_unknown) {
                         let mut bytes = Vec::new();
                         link::push(&mut bytes, &envelope).expect("an envelope");
+                        self.link_bytes += bytes.len();
+                        if matches!(envelope, Envelope::Parcel { .. }) {
+                            self.parcel_bytes += bytes.len();
+                        }
                         self.links.entry((node, place, to)).or_default().push_back((at, bytes));
                     }
                 }
@@ -493,12 +525,15 @@ impl Nodes {
                 Effect::ClusterKey { key, value } => {
                     self.keys.insert((node, key), value);
                 }
-                Effect::Applied { .. }
-                | Effect::LeaderKnown { .. }
-                | Effect::Reading { .. }
-                | Effect::Named { .. } => {}
+                Effect::Applied { .. } | Effect::LeaderKnown { .. } | Effect::Named { .. } => {}
+                Effect::Reading { conn, is_paused: true } => {
+                    assert!(self.paused.insert(Client { node, conn }));
+                }
+                Effect::Reading { conn, is_paused: false } => {
+                    assert!(self.paused.remove(&Client { node, conn }));
+                }
                 Effect::Warn(text) => {
-                    let is_known = [" is refused: ", " reaches nobody: "];
+                    let is_known = [" is refused: ", " reaches nobody: ", "buffer overflowed"];
                     assert!(is_known.iter().any(|known| text.contains(known)), "{text}");
                 }
                 Effect::Dispatch(dispatch) => self.told.push(dispatch),

@@ -48,8 +48,13 @@ struct Story {
 }
 
 impl Story {
-    fn new() -> Self {
-        let mut nodes = Nodes::new(&[2, 1, 2, 1], REPLICAS, SLOTS);
+    /// `is_bulk`: the small group is delivered like a large one, over links with a window of one parcel.
+    fn new(is_bulk: bool) -> Self {
+        let mut nodes = Nodes::with(&[2, 1, 2, 1], REPLICAS, SLOTS, |all| {
+            if is_bulk {
+                (all.inline_members_max, all.link_window) = (0, 1);
+            }
+        });
         let names = |kind: &str| (0..NODES).map(|n| format!("{kind}{n}")).collect::<Vec<_>>();
         let (writers, readers) = (names("writer"), names("reader"));
         let all: Vec<&str> = writers.iter().chain(&readers).map(String::as_str).collect();
@@ -137,8 +142,13 @@ impl Story {
     }
 }
 
-fn play(ops: impl IntoIterator<Item = Op>) {
-    let mut story = Story::new();
+fn play(ops: impl IntoIterator<Item = Op> + Clone) {
+    play_with(ops.clone(), false);
+    play_with(ops, true);
+}
+
+fn play_with(ops: impl IntoIterator<Item = Op>, is_bulk: bool) {
+    let mut story = Story::new(is_bulk);
     for op in ops {
         story.carry_out(op);
     }
@@ -168,7 +178,7 @@ proptest! {
 /// What could not be delivered to others comes again from the next leader, with all that came later.
 #[test]
 fn who_has_everything_stays_when_another_leads() {
-    let mut story = Story::new();
+    let mut story = Story::new(false);
     story.carry_out(Op::Cut { a: 2, b: 1 });
     for _ in 0..400 {
         story.carry_out(Op::Send { from: 0 });

@@ -34,6 +34,7 @@ mod costs;
 mod datasource;
 mod doors;
 mod encrypted;
+mod flow_control;
 mod group_size;
 mod hooks;
 mod imports;

@@ -9,8 +9,8 @@ use jindou_core::{
     code::Code,
     entry::{ConversationAction, ConversationChange, DeviceAction, DeviceChange, StreamClaim},
     envelope::{
-        Announced, Content, Envelope, Epoch, Except, JwtLogin, Login, Origin, Part, Question,
-        Receipt, SendOutcome, SendTask, ShardRequest, ShardResponse,
+        Announced, Content, Envelope, Epoch, Except, JwtLogin, Login, MemberDelta, Origin, Part,
+        Question, Receipt, SendOutcome, SendTask, SetVersion, ShardRequest, ShardResponse,
     },
     id::{ChannelId, ConnId, Name, NodeId, SessionAddr, ShardAddr, ShardId, SlotId},
     link,
@@ -128,7 +128,20 @@ impl Stuff {
     fn contents(&self) -> Vec<Content> {
         let (message, except) = (Arc::new(self.message()), self.except());
         let (conn, text) = (ConnId(self.number), self.some(self.name.clone()));
+        let (slot, channel, id) = (self.slot(), self.channel(), self.number);
+        let set = SetVersion { slot, version: self.number };
+        let (added, removed) = (self.names.clone(), vec![self.name.clone()]);
         vec![
+            Content::BulkPush { message: message.clone(), conns: [conn; 3].into() },
+            Content::Members(Box::new(MemberDelta {
+                channel: channel.clone(),
+                slot,
+                added,
+                removed,
+            })),
+            Content::ForgetMembers { channels: vec![channel.clone()] },
+            Content::DeliverCached { message: message.clone(), sets: vec![set], except },
+            Content::FindOnlineCached { id, channel, set },
             Content::Deliver { message: message.clone(), parts: self.parts().into(), except },
             Content::FanOut { message: message.clone(), base: self.channel(), except },
             Content::Push { message, conns: vec![conn; usize::from(self.small % 9)].into() },
@@ -443,6 +456,7 @@ impl Stuff {
             Envelope::OutboxTaken { source, target, index },
             Envelope::Leader { slot, leader: self.some(NodeId(number)), term: number },
             Envelope::Resumed { from },
+            Envelope::Credit { by: from, number },
             Envelope::Missed {
                 at: from,
                 incarnation: number,

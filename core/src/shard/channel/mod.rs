@@ -1,6 +1,7 @@
 //! Which sends enter a channel (docs/messages.md#who-may-send): sends of one channel are decided in
 //! their written order, those that need an answer of another slot wait at the channel's gate.
 
+mod admission;
 mod cursors;
 mod permissions;
 mod visitors;
@@ -119,8 +120,11 @@ impl SendGate {
             return self.send_again(ctx, slot, &task, epoch);
         }
         let store = &mut judge.store;
-        let loaded = store.loaded_channel(channel_id).map(|channel| channel.gated_count());
-        let waiting = loaded.unwrap_or_else(|| store.waiting_for_channel(channel_id));
+        let loaded = store
+            .loaded_channel(channel_id)
+            .map(|channel| (channel.gated_count(), channel.recipient_estimate()));
+        let (waiting, recipients) =
+            loaded.unwrap_or_else(|| (store.waiting_for_channel(channel_id), 0));
         if waiting >= WAITING_SENDS_MAX {
             ctx.vars.shed += 1;
             return self.send_again(ctx, slot, &task, epoch);
@@ -131,10 +135,24 @@ impl SendGate {
             return;
         }
         let verdict = judge.judge(ctx, &task);
+        let is_denied = matches!(verdict, Verdict::Now(code) if code != Code::Success);
+        if is_denied || admission::admit(ctx, (&task, epoch), recipients) {
+            self.pass(ctx, judge, (slot, task, epoch), (verdict, waiting));
+        }
+    }
+
+    /// Acts on the verdict, or queues the send behind the `waiting` ones at its channel's gate.
+    fn pass(
+        &mut self,
+        ctx: &mut Context,
+        judge: &mut Judge<'_>,
+        (slot, task, epoch): (SlotId, Arc<SendTask>, Epoch),
+        (verdict, waiting): (Verdict, usize),
+    ) {
         if let (Verdict::Now(code), 0) = (&verdict, waiting) {
             return self.decided(ctx, judge, (slot, &task, epoch), (*code, false));
         }
-        let Some(channel) = judge.store.loaded_channel(channel_id) else {
+        let Some(channel) = judge.store.loaded_channel(&task.message.channel) else {
             return;
         };
         let (question, verdict) = match verdict {
@@ -283,6 +301,7 @@ impl SendGate {
         outcome: SendOutcome,
     ) {
         let SendTask { from, number, .. } = *task;
+        ctx.flow.on_answered(task, epoch);
         if outcome == SendOutcome::Again
             && let Some(inflow) = self.inflows.get_mut(&(slot, from))
             && !inflow.refuses(epoch)

@@ -4,29 +4,40 @@ use std::collections::VecDeque;
 
 use super::{
     jobs::Job,
-    parcels::again,
+    member_cache::MemberCache,
+    outgoing::window_of,
+    parcels::{again, is_bulk},
     went_by::{Endings, WentBy},
 };
 use crate::{
-    envelope::{Epoch, Part, Receipt},
-    id::{ShardAddr, SlotId},
+    envelope::{Content, Envelope, Epoch, Part, Receipt},
+    id::{NodeId, ShardAddr, SlotId},
+    link,
     map::Map,
+    message::SharedMessage,
     shard::{
         context::Context,
         task::{Completion, Task},
     },
 };
 
+/// Credit is returned after so many bytes at the latest: a quarter of the smallest default window.
+const CREDIT_STEP: usize = 16 << 10;
+
 /// What is under way.
 #[derive(Debug, Default)]
 pub(crate) struct Completions {
     entries: Map<SlotId, Undelivered>,
     callers: Map<(SlotId, u64), u32>,
+    messages: Map<u64, Windowed>,
+    last_message: u64,
     parcels: Map<ShardAddr, Incoming>,
     /// Whom this shard owes word that parcels are done, and of which that are not the first ones.
     owed: Map<ShardAddr, Vec<u64>>,
     /// Parcels that were done since nothing was owed.
     owed_count: usize,
+    /// A caller or a channel window waits for one of them.
+    is_urgent: bool,
     /// What waits until other shards have ended sessions.
     pub(super) endings: Endings,
 }
@@ -36,8 +47,33 @@ pub(crate) struct Completions {
 struct Incoming {
     epoch: Epoch,
     first: u64,
-    /// How many things are left to do for each.
-    counts: VecDeque<u32>,
+    /// How many things are left to do for each, and whether its completion is urgent.
+    counts: VecDeque<(u32, bool)>,
+    /// Bytes received since credit was last returned.
+    uncredited: usize,
+    members: MemberCache,
+}
+
+impl Incoming {
+    fn next_number(&self) -> u64 {
+        self.first.wrapping_add(self.counts.len() as u64)
+    }
+
+    fn send_credit(&mut self, ctx: &mut Context, to: ShardAddr) {
+        if to.node != ctx.settings.node && ctx.routing.node_reads(to.node, link::FLOW_CONTROL) {
+            self.uncredited = 0;
+            let (by, number) = (ctx.me(), self.next_number().wrapping_sub(1));
+            ctx.send_to(to, Envelope::Credit { by, number });
+        }
+    }
+}
+
+/// A message that occupies its channel's window.
+#[derive(Debug)]
+struct Windowed {
+    message: SharedMessage,
+    count: u32,
+    parent: Completion,
 }
 
 /// What the leader of a slot has stored and not delivered: how much is left to do for each entry. It goes
@@ -53,6 +89,29 @@ struct Undelivered {
 }
 
 impl Completions {
+    /// Counts a message against its channel's window until the returned completion, held once, is released.
+    pub(super) fn enter_window(
+        &mut self,
+        ctx: &mut Context,
+        (message, recipients): (&SharedMessage, usize),
+        parent: Completion,
+    ) -> Completion {
+        self.hold(parent);
+        ctx.flow.begin_delivery(message, recipients, ctx.now.mono_ms);
+        self.last_message += 1;
+        self.messages
+            .insert(self.last_message, Windowed { message: message.clone(), count: 1, parent });
+        Completion::Message(self.last_message)
+    }
+
+    /// The same completion, except that the channel's window does not wait for it.
+    pub(super) fn outside_window(&self, completion: Completion) -> Completion {
+        let Completion::Message(number) = completion else {
+            return completion;
+        };
+        self.messages.get(&number).map_or(Completion::None, |windowed| windowed.parent)
+    }
+
     /// One thing more is to do.
     pub(crate) fn hold(&mut self, completion: Completion) {
         match completion {
@@ -61,8 +120,13 @@ impl Completions {
             Completion::Callers(slot, index) => {
                 *self.callers.entry((slot, index)).or_default() += 1;
             }
+            Completion::Message(number) => {
+                if let Some(windowed) = self.messages.get_mut(&number) {
+                    windowed.count += 1;
+                }
+            }
             Completion::Parcel(receipt) => {
-                if let Some(count) = self.count_of(&receipt) {
+                if let Some((count, _)) = self.count_of(&receipt) {
                     *count += 1;
                 }
             }
@@ -89,6 +153,18 @@ impl Completions {
                     ctx.local.push_back(Task::SessionsKnow { slot, index });
                 }
             }
+            Completion::Message(number) => {
+                let Some(windowed) = self.messages.get_mut(&number) else {
+                    return;
+                };
+                windowed.count -= 1;
+                if windowed.count == 0
+                    && let Some(done) = self.messages.swap_remove(&number)
+                {
+                    ctx.flow.end_delivery(&done.message, ctx.now.mono_ms);
+                    self.release(ctx, done.parent);
+                }
+            }
             Completion::Parcel(receipt) => self.release_parcel(&receipt),
             Completion::Ended(number) => {
                 for went_by in self.endings.end(number) {
@@ -112,13 +188,14 @@ impl Completions {
     }
 
     fn release_parcel(&mut self, receipt: &Receipt) {
-        let Some(count) = self.count_of(receipt) else {
+        let Some((count, is_urgent)) = self.count_of(receipt) else {
             return;
         };
         *count = count.saturating_sub(1);
         if *count > 0 {
             return;
         }
+        self.is_urgent |= *is_urgent;
         self.owed_count += 1;
         let owed = self.owed.entry(receipt.from).or_default();
         let Some(incoming) = self.parcels.get_mut(&receipt.from) else {
@@ -128,16 +205,27 @@ impl Completions {
             owed.push(receipt.number);
             return;
         }
-        while incoming.counts.front() == Some(&0) {
+        while incoming.counts.front().is_some_and(|(count, _)| *count == 0) {
             incoming.counts.pop_front();
             incoming.first = incoming.first.wrapping_add(1);
         }
     }
 
     /// A parcel has come; whether it is the next one of its shard.
-    pub(super) fn take_in(&mut self, receipt: &Receipt) -> bool {
+    pub(super) fn take_in(
+        &mut self,
+        ctx: &mut Context,
+        receipt: &Receipt,
+        content: &Content,
+    ) -> bool {
         let Receipt { from, epoch, begin, number } = *receipt;
-        let fresh = || Incoming { epoch, first: begin, counts: VecDeque::new() };
+        let fresh = || Incoming {
+            epoch,
+            first: begin,
+            counts: VecDeque::new(),
+            uncredited: 0,
+            members: MemberCache::default(),
+        };
         let incoming = self.parcels.entry(from).or_insert_with(fresh);
         if incoming.epoch != epoch {
             if epoch.is_until(incoming.epoch) {
@@ -145,16 +233,47 @@ impl Completions {
             }
             *incoming = fresh();
         }
-        let next = u64::try_from(incoming.counts.len()).unwrap_or(0).wrapping_add(incoming.first);
         // After a gap what is missing comes again, and this one after it.
-        let is_next = number == next;
-        if is_next {
-            incoming.counts.push_back(1);
+        if number != incoming.next_number() {
+            return false;
         }
-        is_next
+        incoming.counts.push_back((1, content.channel().is_none() || is_bulk(ctx, content)));
+        if from.node != ctx.settings.node {
+            incoming.uncredited += content.size();
+            if incoming.uncredited >= CREDIT_STEP.min(window_of(&ctx.settings) / 4) {
+                incoming.send_credit(ctx, from);
+            }
+        }
+        true
     }
 
-    fn count_of(&mut self, receipt: &Receipt) -> Option<&mut u32> {
+    /// The member sets that a shard has sent in the current epoch.
+    pub(super) fn members_from(&mut self, from: ShardAddr) -> Option<&mut MemberCache> {
+        self.parcels.get_mut(&from).map(|incoming| &mut incoming.members)
+    }
+
+    /// Tells the senders of unfinished parcels that these have arrived, so that slow work is not retransmitted.
+    pub(super) fn send_keepalives(&mut self, ctx: &mut Context) {
+        for (from, incoming) in &mut self.parcels {
+            if !incoming.counts.is_empty() {
+                incoming.send_credit(ctx, *from);
+            }
+        }
+    }
+
+    pub(super) fn forget_node(&mut self, node: NodeId) {
+        self.parcels.retain(|from, _| from.node != node);
+    }
+
+    pub(super) fn take_urgency(&mut self) -> bool {
+        std::mem::take(&mut self.is_urgent)
+    }
+
+    pub(crate) fn has_urgent_receipts(&self) -> bool {
+        self.is_urgent
+    }
+
+    fn count_of(&mut self, receipt: &Receipt) -> Option<&mut (u32, bool)> {
         let incoming = self.parcels.get_mut(&receipt.from)?;
         if incoming.epoch != receipt.epoch {
             return None;

@@ -28,6 +28,7 @@ impl Delivery {
     pub(crate) fn miss_content(&mut self, ctx: &mut Context, at: ShardAddr, content: Content) {
         match content {
             Content::Push { conns, .. } => self.miss(ctx, at, conns.into_vec(), Vec::new()),
+            Content::BulkPush { conns, .. } => self.miss(ctx, at, conns.to_vec(), Vec::new()),
             Content::Kick { conn, .. } | Content::SendBan { conn, .. } => {
                 self.miss(ctx, at, vec![conn], Vec::new());
             }
@@ -36,7 +37,13 @@ impl Delivery {
             Content::Systems { .. } => {}
             // What it acknowledges comes again.
             Content::DeviceNamed { .. } => {}
-            Content::Deliver { .. } | Content::FanOut { .. } => {}
+            Content::Deliver { .. }
+            | Content::FanOut { .. }
+            | Content::DeliverCached { .. }
+            | Content::Members(_)
+            | Content::ForgetMembers { .. }
+            | Content::FindOnline { .. }
+            | Content::FindOnlineCached { .. } => {}
         }
     }
 
@@ -72,7 +79,7 @@ impl Delivery {
         let completion = if at.node == ctx.settings.node || slots.is_empty() {
             Completion::None
         } else {
-            self.completions.endings.begin(slots.clone())
+            self.completions.endings.begin(at, slots.clone())
         };
         self.send_parcel(ctx, at, Content::EndSessions { conns, slots }, completion);
     }

@@ -10,14 +10,18 @@
 //! or to the next leader. Each parcel is answered for whatever stands before it: two shards that send each
 //! other deliveries and pushes would else wait for each other for ever.
 //!
-//! On a node without peers nothing is numbered: rings lose nothing, and what dies dies together.
+//! On a node without peers only bulk parcels are numbered, because channel windows wait for them.
 
+mod audience;
 mod completion;
 mod jobs;
+mod lookup;
+mod member_cache;
 mod missed;
+mod outgoing;
 mod parcels;
+mod pushes;
 mod receipts;
-mod slices;
 mod unrouted;
 mod went_by;
 
@@ -25,25 +29,30 @@ use std::collections::VecDeque;
 
 pub(crate) use self::completion::Completions;
 use self::{
+    audience::Audiences,
     jobs::{Job, Jobs, Recipients},
     missed::{Missed, Source},
-    parcels::{Outgoing, again},
+    outgoing::Outgoing,
+    parcels::again,
+    pushes::Push,
     unrouted::{Line, To},
 };
 use super::{
     context::Context,
+    flow::{self, FairQueue},
     store::Store,
     task::{Completion, FanOut, Task},
 };
 use crate::{
+    budget::Queue,
     channel_info::kind::{self, is_pair},
     envelope::{Conns, Content, Epoch, Except, Part, Parts, Plan, Receipt},
-    id::{ConnId, SessionAddr, ShardAddr, SlotId, pair_of},
+    id::{ChannelId, ConnId, ShardAddr, SlotId, pair_of},
     map::Map,
     message::SharedMessage,
 };
 
-/// Messages on their way to recipients that this shard leads; with more, sends are refused (15).
+/// Direct messages that may wait for their lookup; with more, the shard stops proposing.
 const JOBS_MAX: usize = 65_536;
 
 /// Everything on its way to sessions. Never knows how it was stored.
@@ -51,13 +60,14 @@ const JOBS_MAX: usize = 65_536;
 pub(crate) struct Delivery {
     /// Messages for users that this shard leads.
     jobs: Jobs,
+    audiences: Audiences,
+    /// Messages for many connections of this shard.
+    pushes: FairQueue<ChannelId, Push>,
     /// How many more recipients of messages for a few users may be served in this step.
     recipients_left: usize,
     /// Of slots whose users' sessions are not all known yet.
     held: Map<SlotId, VecDeque<Job>>,
-    /// Kept to be used again: sessions with the time when they began, connections of this shard and of others, and
-    /// recipients by their homes.
-    found: Vec<(SessionAddr, i64)>,
+    /// Kept to be used again: connections of this shard and of others, and recipients by their homes.
     targets: Vec<ConnId>,
     targets_away: Map<ShardAddr, Conns>,
     parts_away: Vec<(ShardAddr, Parts)>,
@@ -75,16 +85,29 @@ pub(crate) struct Delivery {
     /// Parcels that are not taken, and what is not routed.
     count: usize,
     unrouted_count: usize,
+    /// Bytes of retained parcels, except bulk ones, which channel windows limit.
+    direct_size: usize,
 }
 
 impl Delivery {
     pub(crate) fn begin_step(&mut self) {
-        self.recipients_left = slices::RECIPIENTS_PER_STEP_MAX;
+        self.recipients_left = lookup::RECIPIENTS_PER_STEP_MAX;
     }
 
     /// Whether so much is on its way that senders must wait.
-    pub(crate) fn is_overloaded(&self) -> bool {
-        self.jobs.len() + self.moving_count() > JOBS_MAX
+    pub(crate) fn is_overloaded(&self, ctx: &Context) -> bool {
+        self.jobs.direct_count() > JOBS_MAX
+            || self.direct_size > ctx.settings.budget.limit(Queue::Delivery) / 2
+    }
+
+    /// Bytes queued here, apart from what channel windows account for.
+    pub(crate) fn size(&self) -> usize {
+        let unrouted: usize = self.unrouted.values().map(Line::size).sum();
+        self.direct_size + unrouted + self.pushes.iter().map(Push::size).sum::<usize>()
+    }
+
+    pub(crate) fn has_pushes(&self) -> bool {
+        !self.pushes.is_empty()
     }
 
     /// Whether there is work that needs no event.
@@ -94,7 +117,7 @@ impl Delivery {
 
     /// Messages for users that this shard leads, and parcels.
     pub(crate) fn counts(&self) -> (usize, usize) {
-        (self.jobs.len(), self.count)
+        (self.jobs.len() + self.pushes.len(), self.count)
     }
 
     /// Parcels that wait to be taken. What has no leader is not among them: a slot without one harms no
@@ -116,13 +139,35 @@ impl Delivery {
         (message, recipients): (SharedMessage, Option<Plan>),
         (except, completion): (Except, Completion),
     ) {
+        let count = match &recipients {
+            Some(plan) => Part::count(plan),
+            None if is_pair(message.channel.kind) => 2,
+            None => store
+                .loaded_channel(&message.channel)
+                .map_or(flow::UNKNOWN_RECIPIENTS, |channel| channel.recipient_estimate()),
+        };
+        if !flow::is_windowed(&message, count) {
+            return self.route(ctx, store, (message, recipients), (except, completion));
+        }
+        let completion = self.completions.enter_window(ctx, (&message, count), completion);
+        self.route(ctx, store, (message, recipients), (except, completion));
+        self.completions.release(ctx, completion);
+    }
+
+    fn route(
+        &mut self,
+        ctx: &mut Context,
+        store: &mut Store,
+        (message, recipients): (SharedMessage, Option<Plan>),
+        (except, completion): (Except, Completion),
+    ) {
         let slots = ctx.settings.slot_count;
         let plan = match recipients {
             Some(plan) => plan,
             None => match message.channel.command_base() {
                 Some(base) => return self.deliver_to_base(ctx, message, base, except, completion),
                 None => match store.loaded_channel(&message.channel) {
-                    Some(channel) => channel.plan(slots),
+                    Some(channel) => channel.plan(&ctx.settings),
                     None if is_pair(message.channel.kind) => {
                         Part::plan(pair_of(&message.channel.id), slots)
                     }
@@ -157,7 +202,7 @@ impl Delivery {
                 Task::FanOut(Box::new(FanOut { message, base, except, completion }))
             };
             match store.channel(ctx, &base, again) {
-                Some(channel) => channel.plan(slots),
+                Some(channel) => channel.plan(&ctx.settings),
                 None => return self.completions.hold(completion),
             }
         };
@@ -195,11 +240,10 @@ impl Delivery {
         (except, completion): (Except, Completion),
     ) {
         self.completions.hold(completion);
-        let mut job = Job { message, parts, part: 0, next: 0, except, completion };
-        if job.is_large() {
-            job.except = again(except, ctx.now.clock_ms());
-        }
-        self.jobs.push(job);
+        let is_bulk = Part::is_bulk(&parts, ctx.settings.direct_recipients_max)
+            || (flow::has_large_payload(&message) && !is_pair(message.channel.kind));
+        let except = if is_bulk { again(except, ctx.now.clock_ms()) } else { except };
+        self.jobs.push(Job { message, parts, part: 0, is_bulk, except, completion });
     }
 
     // ---- a slot's sessions become known, or another leads it ----
@@ -215,6 +259,7 @@ impl Delivery {
     /// replica here has not heard yet: what waited goes another way, before anything that comes
     /// later.
     pub(crate) fn leave_slot(&mut self, ctx: &mut Context, slot: SlotId) {
+        self.audiences.forget_slot(slot);
         self.take_back_pushes(ctx, slot);
         for job in self.held.swap_remove(&slot).unwrap_or_default() {
             let job = self.turn_away(ctx, job, slot);
@@ -234,10 +279,7 @@ impl Delivery {
 
     /// Another shard leads the recipients of this slot: gives back the rest.
     fn turn_away(&mut self, ctx: &mut Context, mut job: Job, slot: SlotId) -> Job {
-        let left = job.parts.iter().skip(job.part);
-        if left.clone().next().is_some_and(|part| part.slot == slot) {
-            job.next = 0;
-        }
+        let left = job.remaining().iter();
         let (away, rest): (Parts, Parts) = left.cloned().partition(|part| part.slot == slot);
         (job.parts, job.part) = (Recipients::Here(rest), 0);
         for part in away {
@@ -252,19 +294,64 @@ impl Delivery {
     /// A parcel has come. Gives what is to be done with it, if it is the next one; then it is released.
     pub(crate) fn take_parcel(
         &mut self,
-        ctx: &Context,
+        ctx: &mut Context,
         receipt: Option<Receipt>,
         content: Content,
     ) -> Option<(Content, Completion)> {
         let content = content.turned(ctx.now.clock_ms());
         match receipt {
             None => Some((content, Completion::None)),
-            Some(receipt) if self.completions.take_in(&receipt) => {
-                self.hurry_receipt_of(&content);
-                Some((content, Completion::Parcel(receipt)))
+            Some(receipt) if self.completions.take_in(ctx, &receipt, &content) => {
+                let completion = Completion::Parcel(receipt);
+                let content = self.resolve_members(ctx, receipt, content);
+                if content.is_none() {
+                    self.completions.release(ctx, completion);
+                }
+                Some((content?, completion))
             }
             Some(_) => None,
         }
+    }
+
+    /// Applies updates of the member cache, and replaces references to it. `None`: nothing is left to do. A reference
+    /// to an unknown version is returned to its sender, which restarts the stream.
+    fn resolve_members(
+        &mut self,
+        ctx: &mut Context,
+        receipt: Receipt,
+        content: Content,
+    ) -> Option<Content> {
+        match content {
+            Content::Members(delta) => self.completions.members_from(receipt.from)?.apply(*delta),
+            Content::ForgetMembers { channels } => {
+                let cache = self.completions.members_from(receipt.from)?;
+                channels.iter().for_each(|channel| cache.forget(channel));
+            }
+            Content::DeliverCached { message, sets, except } => {
+                let cache = self.completions.members_from(receipt.from)?;
+                match sets.iter().map(|set| cache.get(&message.channel, *set)).collect() {
+                    Some(parts) => return Some(Content::Deliver { message, parts, except }),
+                    None => self.give_back(ctx, receipt, sets.iter().map(|set| set.slot).collect()),
+                }
+            }
+            Content::FindOnlineCached { id, channel, set } => {
+                match self.completions.members_from(receipt.from)?.get(&channel, set) {
+                    Some(part) => return Some(Content::FindOnline { id, channel, part }),
+                    None => self.give_back(ctx, receipt, vec![set.slot]),
+                }
+            }
+            Content::Deliver { .. }
+            | Content::FanOut { .. }
+            | Content::Push { .. }
+            | Content::BulkPush { .. }
+            | Content::FindOnline { .. }
+            | Content::Kick { .. }
+            | Content::EndSessions { .. }
+            | Content::SendBan { .. }
+            | Content::Systems { .. }
+            | Content::DeviceNamed { .. } => return Some(content),
+        }
+        None
     }
 
     /// A message for users that this shard should lead.
@@ -297,6 +384,7 @@ impl Delivery {
             }
             Completion::None
             | Completion::Entry(..)
+            | Completion::Message(_)
             | Completion::Callers(..)
             | Completion::Parcel(_)
             | Completion::Ended(_) => self.fan_out(ctx, store, fan_out),

@@ -1,21 +1,24 @@
 //! Parcels: what another shard must take in order, kept until it has reached the sessions.
 
-use std::collections::VecDeque;
-
-use super::{Delivery, jobs::Recipients, unrouted::To};
+use super::{
+    Delivery,
+    jobs::{Job, Recipients},
+    outgoing::Outgoing,
+    unrouted::To,
+};
 use crate::{
-    envelope::{Conns, Content, Envelope, Epoch, Except, Part, Parts, Receipt},
+    budget::Queue,
+    channel_info::kind::is_pair,
+    envelope::{Content, Envelope, Except, Part, Parts},
     id::{ChannelId, NodeId, ShardAddr, SlotId},
     message::SharedMessage,
     shard::{
         context::Context,
+        flow::has_large_payload,
         routing::WHEN_TOLD,
         task::{Completion, FanOut, Task},
     },
 };
-
-/// A parcel without an answer for this long goes out again, with all behind it.
-const SILENCE_MS: u64 = 3_000;
 
 /// A parcel that is not taken yet.
 #[derive(Debug)]
@@ -24,9 +27,11 @@ pub(super) struct Kept {
     pub(super) completion: Completion,
     /// For a push that this shard made of its own entry: for whom. If their home moves before it
     /// is taken, the next home must have it before anything that comes later.
-    pub(super) of: Option<(Part, Except)>,
+    pub(super) of: Option<(Parts, Except)>,
     /// When it was to be delivered first, by `Now::clock_ms`.
     pub(super) kept_ms: i64,
+    /// Its part of [`Delivery::direct_size`].
+    size: usize,
 }
 
 /// For whom something is that is delivered late, again, or by the next home: sessions that came
@@ -39,19 +44,31 @@ pub(crate) fn again(except: Except, kept_ms: i64) -> Except {
     }
 }
 
-/// Parcels to one shard.
-#[derive(Debug)]
-pub(super) struct Outgoing {
-    pub(super) epoch: u32,
-    /// The number of the first of this epoch.
-    begin: u64,
-    /// The number of the first in the queue.
-    first: u64,
-    /// `None`: it is done, or went another way.
-    pub(super) queue: VecDeque<Option<Kept>>,
-    pub(super) due_ms: Option<u64>,
-    /// When something of it was taken last.
-    moved_ms: u64,
+/// Whether a channel's window waits for this parcel. Its completion is reported at once, also within a node.
+pub(super) fn is_bulk(ctx: &Context, content: &Content) -> bool {
+    match content {
+        Content::Deliver { message, parts, .. } => {
+            Part::is_bulk(parts, ctx.settings.direct_recipients_max) || has_large_payload(message)
+        }
+        Content::FanOut { message, base, .. } => !is_pair(base.kind) || has_large_payload(message),
+        Content::Push { message, .. } => has_large_payload(message),
+        Content::BulkPush { .. }
+        | Content::DeliverCached { .. }
+        | Content::Members(_)
+        | Content::ForgetMembers { .. }
+        | Content::FindOnline { .. }
+        | Content::FindOnlineCached { .. } => true,
+        Content::Kick { .. }
+        | Content::EndSessions { .. }
+        | Content::SendBan { .. }
+        | Content::DeviceNamed { .. }
+        | Content::Systems { .. } => false,
+    }
+}
+
+/// Whether a parcel follows the leader of a slot. The others are for one shard, and are dropped with its node.
+fn follows_leader(content: &Content) -> bool {
+    matches!(content, Content::Deliver { .. } | Content::FanOut { .. })
 }
 
 impl Delivery {
@@ -125,16 +142,16 @@ impl Delivery {
     }
 
     /// Sends the part of a message that concerns the sessions of one shard.
-    pub(crate) fn send_push(
+    pub(super) fn send_push(
         &mut self,
         ctx: &mut Context,
         to: ShardAddr,
-        (message, conns): (SharedMessage, Conns),
-        (part, except): (&Part, Except),
-        completion: Completion,
+        push: Content,
+        (job, parts): (&Job, &[Part]),
     ) {
-        let of = matches!(completion, Completion::Entry(..)).then(|| (part.clone(), except));
-        self.send_parcel_of(ctx, to, Content::Push { message, conns }, completion, of);
+        let is_own = job.completion.is_own_message() && ctx.routing.has_peers();
+        let of = is_own.then(|| (parts.into(), job.except));
+        self.send_parcel_of(ctx, to, push, job.completion, of);
     }
 
     fn send_parcel_of(
@@ -143,67 +160,41 @@ impl Delivery {
         to: ShardAddr,
         content: Content,
         completion: Completion,
-        of: Option<(Part, Except)>,
+        of: Option<(Parts, Except)>,
     ) {
-        let of_session = matches!(
-            content,
-            Content::Push { .. }
-                | Content::Kick { .. }
-                | Content::EndSessions { .. }
-                | Content::SendBan { .. }
-                | Content::DeviceNamed { .. }
-                | Content::Systems { .. }
-        );
+        let of_session = !follows_leader(&content);
         let own = to.node == ctx.settings.node;
+        let is_bulk = is_bulk(ctx, &content);
         // A ring loses nothing, but a caller who is answered may be back at that shard before the parcel is taken.
-        let is_awaited = matches!(completion, Completion::Callers(..)) && to != ctx.me();
-        if !is_awaited && (!ctx.routing.has_peers() || (own && of_session)) {
-            return self.send_content(ctx, to, None, content);
+        let is_awaited =
+            is_bulk || (matches!(completion, Completion::Callers(..)) && to != ctx.me());
+        let would_overtake = || self.outgoing.get(&to).is_some_and(Outgoing::has_unsent);
+        if !is_awaited && (!ctx.routing.has_peers() || (own && of_session)) && !would_overtake() {
+            let content = content.turned(ctx.now.clock_ms());
+            return ctx.send_to(to, Envelope::Parcel { receipt: None, content });
         }
         let peer = ctx.routing.peer(to.node);
         if of_session && !own && peer.is_none_or(|peer| peer.dead) {
             return self.miss_content(ctx, to, content);
         }
-        let up = own || peer.is_some_and(|peer| peer.up);
         self.completions.hold(completion);
-        let (from, incarnation, begin, now) =
-            (ctx.me(), ctx.incarnation, ctx.next_number(), ctx.now.mono_ms);
-        let kept_ms = ctx.now.clock_ms();
-        let outgoing = self.outgoing.entry(to).or_insert_with(|| Outgoing {
-            epoch: 0,
-            begin,
-            first: begin,
-            queue: VecDeque::new(),
-            due_ms: None,
-            moved_ms: now,
-        });
-        if outgoing.queue.is_empty() {
-            outgoing.moved_ms = now;
-        }
-        let (number, begin) = (next_number(outgoing), outgoing.begin);
-        let epoch = Epoch { incarnation, count: outgoing.epoch };
-        if !up {
+        let size = if is_bulk { 0 } else { content.size() };
+        self.count += 1;
+        self.direct_size += size;
+        let begin = ctx.next_number();
+        let outgoing = self.outgoing.entry(to).or_insert_with(|| Outgoing::new(to, begin));
+        if !own && !peer.is_some_and(|peer| peer.up) {
             outgoing.due_ms = Some(WHEN_TOLD);
         }
-        let goes = outgoing.due_ms.is_none();
-        let copy = goes.then(|| content.clone());
-        outgoing.queue.push_back(Some(Kept { content, completion, of, kept_ms }));
-        self.count += 1;
-        if let Some(content) = copy {
-            let receipt = Some(Receipt { from, epoch, begin, number });
-            self.send_content(ctx, to, receipt, content);
-        }
+        let kept_ms = ctx.now.clock_ms();
+        outgoing.push(ctx, Kept { content, completion, of, kept_ms, size });
     }
 
-    fn send_content(
-        &mut self,
-        ctx: &mut Context,
-        to: ShardAddr,
-        receipt: Option<Receipt>,
-        content: Content,
-    ) {
-        let content = content.turned(ctx.now.clock_ms());
-        ctx.send_to(to, Envelope::Parcel { receipt, content });
+    /// A parcel is no longer retained.
+    pub(super) fn release_parcel(&mut self, ctx: &mut Context, kept: &Kept) {
+        self.count -= 1;
+        self.direct_size -= kept.size;
+        self.completions.release(ctx, kept.completion);
     }
 
     /// Sends what is due.
@@ -234,37 +225,10 @@ impl Delivery {
 
     /// Everything for a shard goes out again, under the next epoch and with new numbers.
     pub(crate) fn repeat_parcels_to(&mut self, ctx: &mut Context, to: ShardAddr) {
-        let own = to.node == ctx.settings.node;
-        let up = own || ctx.routing.peer(to.node).is_some_and(|peer| peer.up);
-        let (from, incarnation, now) = (ctx.me(), ctx.incarnation, ctx.now.mono_ms);
-        let Some(outgoing) = self.outgoing.get_mut(&to) else {
-            return;
-        };
-        if !up {
-            outgoing.due_ms = Some(WHEN_TOLD);
-            return;
-        }
-        outgoing.first = next_number(outgoing);
-        outgoing.begin = outgoing.first;
-        outgoing.queue.retain(Option::is_some);
-        outgoing.epoch += 1;
-        (outgoing.due_ms, outgoing.moved_ms) = (None, now);
-        let epoch = Epoch { incarnation, count: outgoing.epoch };
-        let begin = outgoing.begin;
-        let mut number = begin;
-        let contents = outgoing.queue.iter_mut().flatten().map(|kept| {
-            if let Content::Deliver { except, .. } | Content::FanOut { except, .. } =
-                &mut kept.content
-            {
-                *except = again(*except, kept.kept_ms);
-            }
-            kept.content.clone()
-        });
-        let contents: Vec<Content> = contents.collect();
-        for content in contents {
-            let receipt = Some(Receipt { from, epoch, begin, number });
-            self.send_content(ctx, to, receipt, content);
-            number = number.wrapping_add(1);
+        match self.outgoing.get_mut(&to) {
+            Some(outgoing) if ctx.routing.is_up(to.node) => outgoing.restart(ctx),
+            Some(outgoing) => outgoing.due_ms = Some(WHEN_TOLD),
+            None => {}
         }
     }
 
@@ -285,19 +249,11 @@ impl Delivery {
     ) -> Vec<(ShardAddr, Content)> {
         let mut dropped = Vec::new();
         for (to, outgoing) in self.outgoing.iter_mut().filter(|(to, _)| to.node == node) {
-            for entry in &mut outgoing.queue {
-                let of_homes = matches!(
-                    entry,
-                    Some(Kept { content: Content::Deliver { .. } | Content::FanOut { .. }, .. })
-                );
-                if !of_homes {
-                    dropped.extend(entry.take().map(|kept| (*to, kept)));
-                }
-            }
+            let of_sessions = outgoing.extract(|kept| !follows_leader(&kept.content));
+            dropped.extend(of_sessions.into_iter().map(|kept| (*to, kept)));
         }
-        self.count -= dropped.len();
         let give_back = |(to, kept): (ShardAddr, Kept)| {
-            self.completions.release(ctx, kept.completion);
+            self.release_parcel(ctx, &kept);
             (to, kept.content)
         };
         dropped.into_iter().map(give_back).collect()
@@ -306,6 +262,7 @@ impl Delivery {
     /// A node belongs to the cluster no more, and nothing is on its way to it.
     pub(crate) fn forget_node(&mut self, node: NodeId) {
         self.outgoing.retain(|to, _| to.node != node);
+        self.completions.forget_node(node);
         self.missed.retain(|(at, _), _| at.node != node);
     }
 
@@ -327,55 +284,36 @@ impl Delivery {
         number: u64,
         later: &[u64],
     ) {
-        let now = ctx.now.mono_ms;
-        let Some(outgoing) = self.outgoing.get_mut(&by) else {
-            return;
-        };
-        // What was said of an earlier epoch is outside.
-        let place = |number: u64, first: u64, len: usize| {
-            usize::try_from(number.wrapping_sub(first)).ok().filter(|place| *place < len)
-        };
-        let mut taken = Vec::new();
-        for number in later {
-            if let Some(place) = place(*number, outgoing.first, outgoing.queue.len()) {
-                taken.extend(outgoing.queue.get_mut(place).and_then(Option::take));
-                outgoing.moved_ms = now;
+        if let Some(outgoing) = self.outgoing.get_mut(&by) {
+            for kept in outgoing.complete(ctx, number, later) {
+                self.release_parcel(ctx, &kept);
             }
-        }
-        if let Some(place) = place(number, outgoing.first, outgoing.queue.len()) {
-            taken.extend(outgoing.queue.drain(..=place).flatten());
-            outgoing.first = number.wrapping_add(1);
-            outgoing.moved_ms = now;
-        }
-        while let Some(None) = outgoing.queue.front() {
-            outgoing.queue.pop_front();
-            outgoing.first = outgoing.first.wrapping_add(1);
-        }
-        if outgoing.queue.is_empty() && outgoing.queue.capacity() > 1_024 {
-            outgoing.queue = VecDeque::new();
-        }
-        self.count -= taken.len();
-        for kept in taken {
-            self.completions.release(ctx, kept.completion);
         }
     }
 
-    /// Looks for parcels that nobody has answered.
+    /// Parcels up to this one have been received.
+    pub(crate) fn on_credit(&mut self, ctx: &mut Context, by: ShardAddr, number: u64) {
+        if let Some(outgoing) = self.outgoing.get_mut(&by) {
+            outgoing.on_credit(ctx, number);
+        }
+    }
+
+    /// Periodic work: timeouts, keepalives and cache eviction.
     pub(crate) fn look_after_parcels(&mut self, ctx: &mut Context) {
-        let now = ctx.now.mono_ms;
-        let mut silent = Vec::new();
-        for (to, outgoing) in &self.outgoing {
-            let waits = !outgoing.queue.is_empty() && outgoing.due_ms.is_none();
-            if waits && outgoing.moved_ms + SILENCE_MS <= now {
-                silent.push(*to);
-            }
-        }
-        for to in silent {
-            self.repeat_parcels_to(ctx, to);
+        self.completions.send_keepalives(ctx);
+        // Each cache frees the same fraction of itself.
+        let used = self.membership_size();
+        let excess = used.saturating_sub(ctx.settings.budget.limit(Queue::Membership));
+        let share = |size: usize| used.checked_div(excess).map_or(0, |ratio| size / ratio);
+        self.audiences.evict(share(self.audiences.size()), ctx.now.mono_ms);
+        for outgoing in self.outgoing.values_mut() {
+            outgoing.check_timeout(ctx);
+            outgoing.evict_members(ctx, share(outgoing.members_size()));
         }
     }
-}
 
-fn next_number(outgoing: &Outgoing) -> u64 {
-    outgoing.first.wrapping_add(u64::try_from(outgoing.queue.len()).unwrap_or(0))
+    /// Bytes of online indexes, and of the member sets that other shards cache for this one.
+    pub(crate) fn membership_size(&self) -> usize {
+        self.audiences.size() + self.outgoing.values().map(Outgoing::members_size).sum::<usize>()
+    }
 }

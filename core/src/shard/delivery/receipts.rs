@@ -4,7 +4,7 @@
 use super::Delivery;
 use crate::{
     effect::{Effect, Place},
-    envelope::{Content, Envelope},
+    envelope::Envelope,
     id::ShardAddr,
     shard::context::Context,
 };
@@ -17,24 +17,13 @@ const WAIT_MS: u64 = 100;
 const FEW: usize = 32;
 
 impl Delivery {
-    /// A parcel has come. The receipt of anything but a message goes at once: a caller or a delivery may wait for it.
-    pub(super) fn hurry_receipt_of(&mut self, content: &Content) {
-        match content {
-            Content::Deliver { .. } | Content::FanOut { .. } | Content::Push { .. } => {}
-            Content::Kick { .. }
-            | Content::EndSessions { .. }
-            | Content::SendBan { .. }
-            | Content::Systems { .. }
-            | Content::DeviceNamed { .. } => self.receipts_due_ms = Some(0),
-        }
-    }
-
     /// Ends a step: tells other shards which of their parcels have done their work.
     pub(crate) fn send_receipts(&mut self, ctx: &mut Context) {
         let (by, now_ms) = (ctx.me(), ctx.now.mono_ms);
         let due_ms = self.receipts_due_ms.unwrap_or(now_ms + WAIT_MS);
         let are_many = self.completions.owed_count().max(ctx.out.effects.len()) > FEW;
-        let all_go = due_ms <= now_ms || ctx.draining || are_many;
+        let all_go =
+            self.completions.take_urgency() || due_ms <= now_ms || ctx.draining || are_many;
         let goes = |to| all_go || to == by || gets_envelope(ctx, to);
         for (to, number, later) in self.completions.take_receipts(goes) {
             ctx.send_to(to, Envelope::Delivered { by, number, later });
@@ -69,7 +58,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        envelope::{Epoch, Receipt},
+        envelope::{Content, Epoch, Receipt},
         id::{ConnId, NodeId, ShardId},
         message::Message,
         settings::Settings,

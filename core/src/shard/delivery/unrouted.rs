@@ -8,8 +8,8 @@ use super::{
     parcels::{Kept, again},
 };
 use crate::{
-    envelope::{Content, Envelope, Epoch, Except, Part, Receipt},
-    id::{ChannelId, Name, ShardAddr, SlotId, names_size},
+    envelope::{Content, Envelope, Epoch, Except, Part, Receipt, Uids},
+    id::{ChannelId, ShardAddr, SlotId},
     message::SharedMessage,
     shard::{
         context::Context,
@@ -30,13 +30,11 @@ struct Unrouted {
     except: Except,
     completion: Completion,
     until_ms: u64,
-    /// About how many bytes it takes. A list of uids that several messages have counts for the first of them.
-    size: usize,
 }
 
 #[derive(Debug)]
 pub(super) enum To {
-    Uids(Arc<[Name]>),
+    Uids(Uids),
     Base(ChannelId),
 }
 
@@ -51,27 +49,34 @@ impl To {
     /// Bytes that it takes beside the one before it.
     fn size(&self, before: Option<&Self>) -> usize {
         match (self, before) {
-            (Self::Uids(uids), Some(Self::Uids(same))) if Arc::ptr_eq(uids, same) => 0,
-            (Self::Uids(uids), _) => names_size(uids),
+            (Self::Uids(Uids::List(uids)), Some(Self::Uids(Uids::List(same))))
+                if Arc::ptr_eq(uids, same) =>
+            {
+                0
+            }
+            // Shared with the channel.
+            (Self::Uids(Uids::Set(_)), _) => 0,
+            (Self::Uids(uids), _) => uids.size(),
             (Self::Base(base), _) => base.id.len(),
         }
     }
 }
 
 impl Line {
-    fn push(&mut self, mut unrouted: Unrouted) {
+    fn push(&mut self, unrouted: Unrouted) {
         let before = self.queue.back().map(|last| &last.to);
-        unrouted.size = unrouted.message.size() + unrouted.to.size(before);
-        self.size += unrouted.size;
+        self.size += unrouted.message.size() + unrouted.to.size(before);
         self.queue.push_back(unrouted);
     }
 
-    /// The first, if there is too much of it, or it has waited too long.
-    fn pop_given_up(&mut self, now_ms: u64) -> Option<Unrouted> {
+    /// Whether there is too much, or the first has waited too long.
+    fn is_given_up(&self, now_ms: u64) -> bool {
         let full = self.queue.len() > COUNT_MAX || self.size > SIZE_MAX;
-        let first = self.queue.pop_front_if(|first| full || first.until_ms <= now_ms)?;
-        self.size -= first.size;
-        Some(first)
+        full || self.queue.front().is_some_and(|first| first.until_ms <= now_ms)
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.size
     }
 }
 
@@ -90,6 +95,7 @@ impl Delivery {
             Completion::Parcel(receipt) => self.give_back(ctx, receipt, vec![slot]),
             Completion::None
             | Completion::Entry(..)
+            | Completion::Message(_)
             | Completion::Callers(..)
             | Completion::Ended(_) => {
                 self.keep_unrouted(ctx, slot, message, to, except, completion);
@@ -150,13 +156,9 @@ impl Delivery {
             return;
         };
         let mut taken = Vec::new();
-        let mut empty = Vec::new();
-        for entry in &mut outgoing.queue {
-            let Some(kept) = entry else {
-                continue;
-            };
+        let empty = outgoing.extract(|kept| {
             let Kept { content, completion, kept_ms, .. } = kept;
-            let gone = match content {
+            match content {
                 Content::Deliver { message, parts, except } => {
                     for part in parts.iter().filter(|part| part.slot == slot) {
                         let to = To::Uids(part.uids.clone());
@@ -176,18 +178,20 @@ impl Delivery {
                 | Content::EndSessions { .. }
                 | Content::SendBan { .. }
                 | Content::DeviceNamed { .. }
-                | Content::Systems { .. } => false,
-            };
-            if gone {
-                empty.extend(entry.take());
+                | Content::Systems { .. }
+                | Content::BulkPush { .. }
+                | Content::DeliverCached { .. }
+                | Content::Members(_)
+                | Content::ForgetMembers { .. }
+                | Content::FindOnline { .. }
+                | Content::FindOnlineCached { .. } => false,
             }
-        }
-        self.count -= empty.len();
+        });
         for (message, to, except, completion) in taken {
             self.keep_unrouted(ctx, slot, message, to, except, completion);
         }
         for kept in empty {
-            self.completions.release(ctx, kept.completion);
+            self.release_parcel(ctx, &kept);
         }
     }
 
@@ -196,14 +200,18 @@ impl Delivery {
     pub(crate) fn take_back_pushes(&mut self, ctx: &mut Context, slot: SlotId) {
         let mut taken = Vec::new();
         for outgoing in self.outgoing.values_mut() {
-            for kept in outgoing.queue.iter_mut().flatten() {
-                if let Content::Push { message, .. } = &kept.content
-                    && let Some((part, except)) = kept.of.take_if(|(part, _)| part.slot == slot)
+            outgoing.extract(|kept| {
+                if let Content::Push { message, .. } | Content::BulkPush { message, .. } =
+                    &kept.content
+                    && let Some((parts, except)) = &mut kept.of
+                    && let Some(place) = parts.iter().position(|part| part.slot == slot)
                 {
-                    let except = again(except, kept.kept_ms);
-                    taken.push((message.clone(), part.uids, except, kept.completion));
+                    let (uids, except) =
+                        (parts.swap_remove(place).uids, again(*except, kept.kept_ms));
+                    taken.push((message.clone(), uids, except, kept.completion));
                 }
-            }
+                false
+            });
         }
         let went_by = self.completions.endings.take_entries(slot);
         taken.extend(
@@ -213,7 +221,7 @@ impl Delivery {
         );
         // Several shards may have parts of one message: each channel's go in the order of seqs.
         taken.sort_by_key(|(message, ..)| (message.seq, message.id));
-        taken.dedup_by_key(|(message, uids, ..)| (message.id, Arc::as_ptr(uids)));
+        taken.dedup_by(|a, b| Arc::ptr_eq(&a.0, &b.0) && a.1 == b.1);
         for (message, uids, except, completion) in taken {
             self.keep_unrouted(ctx, slot, message, To::Uids(uids), except, completion);
         }
@@ -231,10 +239,12 @@ impl Delivery {
         except: Except,
         completion: Completion,
     ) {
+        // A slot without a leader must not close the window of every channel that has a member in it.
+        let completion = self.completions.outside_window(completion);
         self.completions.hold(completion);
         let except = again(except, ctx.now.clock_ms());
         let until_ms = ctx.now.mono_ms + KEPT_MS;
-        let unrouted = Unrouted { message, to, except, completion, until_ms, size: 0 };
+        let unrouted = Unrouted { message, to, except, completion, until_ms };
         self.unrouted.entry(slot).or_default().push(unrouted);
         self.count += 1;
         self.unrouted_count += 1;
@@ -244,17 +254,11 @@ impl Delivery {
 
     /// What is too much, or has waited too long. Sessions that it was for must come again and read.
     fn give_up_unrouted(&mut self, ctx: &mut Context, slot: SlotId) {
-        let now_ms = ctx.now.mono_ms;
-        let mut lost = Vec::new();
-        if let Some(line) = self.unrouted.get_mut(&slot) {
-            lost.extend(std::iter::from_fn(|| line.pop_given_up(now_ms)));
-            if line.queue.is_empty() {
-                self.unrouted.swap_remove(&slot);
-            }
-        }
-        if lost.is_empty() {
+        if !self.unrouted.get(&slot).is_some_and(|line| line.is_given_up(ctx.now.mono_ms)) {
             return;
         }
+        // The rest is for the same sessions. Dropping it too closes them once rather than once per message.
+        let lost = self.unrouted.swap_remove(&slot).unwrap_or_default().queue;
         self.count -= lost.len();
         self.unrouted_count -= lost.len();
         for unrouted in lost {
@@ -303,7 +307,7 @@ impl Delivery {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::Message;
+    use crate::{id::Name, message::Message};
 
     #[test]
     fn what_waits_for_a_home_is_bounded_with_its_recipients() {
@@ -314,13 +318,14 @@ mod tests {
             for _ in 0..100 {
                 line.push(Unrouted {
                     message: Arc::new(Message::example()),
-                    to: To::Uids(next()),
+                    to: To::Uids(Uids::List(next())),
                     except: Except::None,
                     completion: Completion::None,
                     until_ms: u64::MAX,
-                    size: 0,
                 });
-                while line.pop_given_up(0).is_some() {}
+                if line.is_given_up(0) {
+                    return line.queue.len() - 1;
+                }
             }
             line.queue.len()
         };

@@ -3,7 +3,7 @@
 
 use crate::{
     envelope::{Except, Part},
-    id::SlotId,
+    id::{ShardAddr, SlotId},
     map::Map,
     message::SharedMessage,
     shard::task::Completion,
@@ -31,15 +31,20 @@ pub(super) struct Endings {
 /// One shard has sessions of these slots' users that are not known here.
 #[derive(Debug)]
 struct Ending {
+    at: ShardAddr,
     slots: Vec<SlotId>,
     went_by: Vec<WentBy>,
 }
 
 impl Endings {
     /// Another shard is told to end the sessions of these slots' users.
-    pub(super) fn begin(&mut self, slots: Vec<SlotId>) -> Completion {
+    pub(super) fn begin(&mut self, at: ShardAddr, slots: Vec<SlotId>) -> Completion {
+        // It completes these in order, so a message needs to wait only for the latest.
+        for earlier in self.under_way.values_mut().filter(|earlier| earlier.at == at) {
+            earlier.slots.retain(|slot| !slots.contains(slot));
+        }
         self.last += 1;
-        self.under_way.insert(self.last, Ending { slots, went_by: Vec::new() });
+        self.under_way.insert(self.last, Ending { at, slots, went_by: Vec::new() });
         Completion::Ended(self.last)
     }
 
@@ -59,9 +64,7 @@ impl Endings {
 
     /// Entries of this shard whose messages went by at users of a slot that another shard leads now.
     pub(super) fn take_entries(&mut self, slot: SlotId) -> Vec<WentBy> {
-        let is_taken = |one: &mut WentBy| {
-            one.part.slot == slot && matches!(one.completion, Completion::Entry(..))
-        };
+        let is_taken = |one: &mut WentBy| one.part.slot == slot && one.completion.is_own_message();
         let went_by = self.under_way.values_mut().map(|ending| &mut ending.went_by);
         went_by.flat_map(|went_by| went_by.extract_if(.., is_taken)).collect()
     }

@@ -3,8 +3,10 @@
 //! The leader of a uid's slot knows it from logins and from what shards announce when they hear of a new
 //! leader; until all have, it lets deliveries wait, at most [`WAIT_MS`] (G8, G11).
 
+mod changes;
 mod login;
 
+use self::changes::ChangeLog;
 use super::{context::Context, routing::WHEN_TOLD, task::Task};
 use crate::{
     envelope::{Announced, Content},
@@ -31,6 +33,8 @@ pub(crate) struct Presence(SlotMap<Users>);
 #[derive(Debug, Default)]
 pub(crate) struct Users {
     by_uid: Map<Name, Vec<UserSession>>,
+    /// Every change of `by_uid`.
+    changes: ChangeLog,
     /// Who has announced its sessions, and to the leader of which term.
     announced: Map<ShardAddr, u64>,
     /// When it serves at the latest; `None`: this shard does not lead yet.
@@ -72,6 +76,14 @@ impl Users {
         self.by_uid.get(uid).map_or(&[], Vec::as_slice)
     }
 
+    pub(crate) fn uids(&self) -> impl ExactSizeIterator<Item = &Name> {
+        self.by_uid.keys()
+    }
+
+    pub(crate) fn changes(&self) -> &ChangeLog {
+        &self.changes
+    }
+
     /// Every session.
     pub(crate) fn sessions(&self) -> impl Iterator<Item = (&Name, &UserSession)> {
         self.by_uid.iter().flat_map(|(uid, sessions)| sessions.iter().map(move |one| (uid, one)))
@@ -95,6 +107,7 @@ impl Users {
         if sessions.is_empty() {
             self.by_uid.swap_remove(uid);
         }
+        self.changes.push(uid.clone());
         Some(removed)
     }
 }
@@ -118,6 +131,7 @@ impl Presence {
 
     fn add(&mut self, slot: SlotId, uid: Name, session: UserSession) {
         let users = self.0.get_or_insert_with(slot, Users::default);
+        users.changes.push(uid.clone());
         // Most users have one session; a Vec grows to four at once.
         users.by_uid.entry(uid).or_insert_with(|| Vec::with_capacity(1)).push(session);
     }
@@ -188,6 +202,7 @@ impl Presence {
         if sessions.is_empty() {
             users.by_uid.swap_remove(uid);
         }
+        users.changes.push(uid.clone());
         for (old, text) in ended {
             let content = Content::Kick { conn: old.session.conn, text };
             let to = old.session.shard();
@@ -289,6 +304,7 @@ impl Presence {
     ) {
         let users = self.0.get_or_insert_with(slot, Users::default);
         if first {
+            users.changes.invalidate();
             users.by_uid.retain(|_, sessions| {
                 sessions.retain(|known| known.session.shard() != from);
                 !sessions.is_empty()
@@ -358,6 +374,7 @@ impl Presence {
         let mut forgotten = Vec::new();
         let mut ended = Vec::new();
         for (slot, users) in self.0.iter_mut() {
+            users.changes.invalidate();
             users.announced.retain(|shard, _| shard.node != node);
             users.by_uid.retain(|uid, sessions| {
                 let theirs = sessions.extract_if(.., |known| known.session.node == node);

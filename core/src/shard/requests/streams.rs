@@ -35,6 +35,10 @@ impl Shard {
         if !(stream.head.claimed_ms != 0 || event.claimed) {
             return ctx.reply(caller, Reply::StreamRefused(StreamRefusal::Unclaimed));
         }
+        if !ctx.flow.admit_event(&event.stream.channel, ctx.now.mono_ms) {
+            ctx.vars.flow.rejected_by_channel += 1;
+            return ctx.reply(caller, Reply::Failed(Failure::Busy));
+        }
         let command = if ctx.format >= 3 {
             // On a node without peers nothing is asked for twice.
             let number = if ctx.routing.has_peers() { number_of(caller) } else { 0 };

@@ -11,6 +11,7 @@ pub(crate) use self::pending::{Caller, FinishedRequest, Requester, To};
 use self::{pending::PendingRequests, sends::Sends};
 use super::context::Context;
 use crate::{
+    budget::Budget,
     effect::{Effect, Place, TERMS_SKIPPED},
     envelope::Envelope,
     id::{NodeId, ShardAddr, ShardId, SlotId},
@@ -68,6 +69,7 @@ pub(crate) struct Peer {
 pub(crate) struct Routing {
     node: NodeId,
     shard_count: u16,
+    budget: Budget,
     leaders: SlotMap<Leader>,
     /// The slots that this shard leads, or is about to.
     led: SlotMap<Lead>,
@@ -89,6 +91,7 @@ impl Routing {
         Self {
             node: settings.node,
             shard_count: settings.shard_count,
+            budget: settings.budget,
             leaders: SlotMap::default(),
             led: SlotMap::default(),
             peers: Map::default(),
@@ -178,12 +181,13 @@ impl Routing {
     }
 
     /// Whether the slot's leader has said that it reads envelopes up to there.
-    fn is_read_by_leader(&self, slot: SlotId, needed: u64) -> bool {
-        let reads = |node| self.peers.get(&node).and_then(|peer| peer.reads);
-        needed == 0
-            || self
-                .leader_of(slot)
-                .is_some_and(|node| node == self.node || reads(node) >= Some(needed))
+    pub(crate) fn is_read_by_leader(&self, slot: SlotId, needed: u64) -> bool {
+        needed == 0 || self.leader_of(slot).is_some_and(|node| self.node_reads(node, needed))
+    }
+
+    /// The same of any node, including this one.
+    pub(crate) fn node_reads(&self, node: NodeId, needed: u64) -> bool {
+        node == self.node || self.peers.get(&node).and_then(|peer| peer.reads) >= Some(needed)
     }
 
     /// Whether most of the other nodes are gone: this one can serve nobody.

@@ -5,8 +5,9 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{Context, RETRY_MS, Routing, WHEN_TOLD};
 use crate::{
+    budget::Queue,
     code::Code,
-    envelope::{Envelope, ShardRequest, ShardResponse},
+    envelope::{Content, Envelope, Epoch, ShardRequest, ShardResponse},
     id::{ChannelId, ConnId, Name, NodeId, ShardAddr, SlotId},
     link,
     map::{Map, Set},
@@ -17,8 +18,6 @@ use crate::{
 
 /// Requests without a response that a shard keeps; more are refused.
 const COUNT_MAX: usize = 65_536;
-/// The same in bytes.
-const SIZE_MAX: usize = 64 << 20;
 
 /// Whom a request goes to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +52,12 @@ pub(crate) enum Requester {
     Session(ConnId),
     /// The gate of a channel.
     Gate(ChannelId),
+    /// A channel that has rejected sends of this shard and epoch.
+    Rejections {
+        channel: ChannelId,
+        from: ShardAddr,
+        epoch: Epoch,
+    },
     Nobody,
     /// A session whose device has acknowledged a command.
     Device {
@@ -89,6 +94,7 @@ struct PendingRequest {
     due_ms: Option<u64>,
     /// The last response was that nobody leads there.
     refused: bool,
+    transmissions: u32,
 }
 
 /// Everything that waits.
@@ -119,7 +125,12 @@ pub(crate) struct FinishedRequest {
 impl Routing {
     /// Whether so many requests are pending that more must be refused.
     pub(crate) fn is_full_of_requests(&self) -> bool {
-        self.requests.open.len() >= COUNT_MAX || self.requests.size >= SIZE_MAX
+        self.requests.open.len() >= COUNT_MAX
+            || self.requests.size >= self.budget.limit(Queue::Requests)
+    }
+
+    pub(crate) fn requests_size(&self) -> usize {
+        self.requests.size
     }
 
     /// Requests without a response.
@@ -163,6 +174,7 @@ impl Context {
             requester,
             due_ms: None,
             refused: false,
+            transmissions: 0,
         };
         self.routing.requests.size += open.request.size();
         self.routing.requests.open.insert(id, open);
@@ -195,9 +207,17 @@ impl Context {
         self.routing.due_at(due_ms.unwrap_or(WHEN_TOLD));
         if let Some(open) = self.routing.requests.open.get_mut(&id) {
             open.due_ms = due_ms;
+            open.transmissions += u32::from(due_ms.is_none());
         }
         match to {
             To::Slot(slot) if due_ms.is_none() => {
+                if let ShardRequest::Online { channel, part } = &*request
+                    && let Some(to) = self.routing.shard_of(slot).filter(|to| to.node != from.node)
+                {
+                    let content =
+                        Content::FindOnline { id, channel: channel.clone(), part: part.clone() };
+                    return self.local.push_back(Task::Parcel { to, content });
+                }
                 self.send_to_slot(slot, Envelope::Request { from, id, request });
             }
             To::Slot(_) => {}
@@ -226,7 +246,7 @@ impl Context {
     pub(crate) fn take_response(
         &mut self,
         id: u64,
-        response: ShardResponse,
+        mut response: ShardResponse,
     ) -> Result<Option<FinishedRequest>, ShardResponse> {
         let Some(open) = self.routing.requests.open.get_mut(&id) else {
             return Err(response);
@@ -246,6 +266,12 @@ impl Context {
                 self.routing.due_at(due_ms);
             }
             return Ok(None);
+        }
+        // "Busy" promises that nothing changed, but an earlier transmission may have taken effect.
+        if open.transmissions > 1
+            && matches!(response, ShardResponse::Reply(Reply::Failed(Failure::Busy)))
+        {
+            response = ShardResponse::Reply(Reply::Failed(Failure::Timeout));
         }
         let open = self.routing.requests.remove(id);
         Ok(open.map(|PendingRequest { requester, request, .. }| FinishedRequest {
@@ -275,6 +301,7 @@ impl Context {
                 Requester::Api(_) => ShardResponse::Reply(Reply::Failed(failure)),
                 Requester::Session(_)
                 | Requester::Gate(_)
+                | Requester::Rejections { .. }
                 | Requester::Nobody
                 | Requester::Device { .. }
                 | Requester::Unacked { .. }

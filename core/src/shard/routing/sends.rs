@@ -9,6 +9,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{Context, RETRY_MS, RETRY_MS_MAX, Routing, WHEN_TOLD};
 use crate::{
+    budget::Queue,
     code::Code,
     envelope::{Changed, Envelope, Epoch, Origin, SendOutcome, SendTask},
     id::{ConnId, Name, NodeId, SlotId},
@@ -18,10 +19,8 @@ use crate::{
     request::{Failure, Reply},
 };
 
-/// Sends without answer that a shard keeps; more are refused (15).
-const COUNT_MAX: usize = 65_536;
-/// The same in bytes.
-const SIZE_MAX: usize = 64 << 20;
+/// The last quarter of the budget is reserved for clients' sends up to this size.
+const SMALL_SEND: usize = 4 << 10;
 
 /// A send that waits for its answer.
 #[derive(Debug)]
@@ -30,6 +29,7 @@ struct Kept {
     deadline_ms: u64,
     /// When it came, `Now::mono_us`.
     since_us: u64,
+    transmissions: u32,
 }
 
 /// Sends to one slot.
@@ -79,6 +79,10 @@ impl Routing {
     /// Sends without an answer.
     pub(crate) fn send_count(&self) -> usize {
         self.sends.count
+    }
+
+    pub(crate) fn sends_size(&self) -> usize {
+        self.sends.size
     }
 
     /// Sessions that wait for an answer.
@@ -133,9 +137,16 @@ impl Context {
         origin: Origin,
     ) {
         let size = SendTask::size_of(&message, recipients.as_deref());
-        if self.routing.sends.count >= COUNT_MAX || self.routing.sends.size + size > SIZE_MAX {
+        let quarters = if size <= SMALL_SEND && origin.session().is_some() { 4 } else { 3 };
+        if self.routing.sends.size >= self.settings.budget.limit(Queue::Sends) / 4 * quarters {
             self.vars.shed += 1;
-            return refuse(self, origin, message.id, Failure::Busy);
+            self.vars.flow.rejected_by_budget += 1;
+            return match origin {
+                Origin::Session { .. } => {
+                    self.answer_sender(origin, message.id, 0, Code::RateLimit)
+                }
+                Origin::Api { token } => self.give_reply(token, Reply::Failed(Failure::Busy)),
+            };
         }
         let slot = message.channel.slot(self.settings.slot_count);
         let (from, reachable) = (self.me(), self.routing.can_reach(slot));
@@ -156,6 +167,7 @@ impl Context {
             task: task.clone(),
             deadline_ms,
             since_us: self.now.mono_us,
+            transmissions: u32::from(reachable && state.due_ms.is_none()),
         }));
         self.routing.sends.count += 1;
         self.routing.sends.size += size;
@@ -192,6 +204,10 @@ impl Context {
                 state.shrink();
                 self.routing.sends.forget(&kept);
                 self.vars.acks.count(self.now.mono_us.saturating_sub(kept.since_us));
+                // A rejection must be definite (G5), but another transmission may have been stored.
+                if code == Code::RateLimit && kept.transmissions > 1 {
+                    return refuse(self, kept.task.origin, message_id, Failure::Timeout);
+                }
                 self.answer_sender(kept.task.origin, message_id, seq, code);
             }
             // Also when its own time is over: nothing of this epoch is taken any more.
@@ -221,6 +237,7 @@ impl Context {
         state.due_ms = None;
         state.epoch += 1;
         let epoch = Epoch { incarnation, count: state.epoch };
+        state.queue.iter_mut().flatten().for_each(|kept| kept.transmissions += 1);
         let tasks: Vec<Arc<SendTask>> =
             state.queue.iter().flatten().map(|kept| kept.task.clone()).collect();
         state.last = tasks.last().map(|task| task.number);

@@ -201,6 +201,7 @@ impl Sessions {
             unacked: UnackedQueue::default(),
             rpc_sends: None,
             waiting: 0,
+            waiting_size: 0,
             send_second: 0,
             sends: 0,
         }));

@@ -7,6 +7,7 @@ use crate::{
     envelope::Envelope,
     id::{ConnId, SlotId},
     message::SharedMessage,
+    notice::tell,
     shard::{context::Context, task::Task},
     wire::{
         frame::{Disconnect, Frame},
@@ -75,6 +76,7 @@ impl Sessions {
 
     /// The socket is gone.
     pub(crate) fn close(&mut self, ctx: &mut Context, conn: ConnId) {
+        self.read_final_frames(ctx, conn);
         if let Some(mut entry) = self.take_conn(conn) {
             self.forget(ctx, &mut entry);
         }
@@ -102,7 +104,7 @@ impl Sessions {
     fn forget(&mut self, ctx: &mut Context, entry: &mut Conn) {
         self.connection_count -= 1;
         let conn = entry.link.conn;
-        let unacked = entry.link.session.take_unacked();
+        let unacked = entry.link.session.take_unacked(ctx);
         let uid = match &entry.link.session {
             Session::Greeting => return,
             Session::Authenticating(pending) => {
@@ -111,14 +113,15 @@ impl Sessions {
             }
             Session::Live(live) => {
                 self.session_count -= 1;
+                self.window.on_session_end(live);
                 live.uid.clone()
             }
         };
         let (slot, session) = (ctx.slot_of(&uid), ctx.session(conn));
         ctx.send_to_slot(slot, Envelope::Left { session, uid: uid.clone() });
         // Whoever is asked whether the user is still there has heard of the end.
-        if !unacked.is_empty() {
-            ctx.local.push_back(Task::Unacknowledged { uid, messages: unacked, is_lost: true });
+        if let Some(messages) = unacked {
+            ctx.local.push_back(Task::Unacknowledged { uid, messages, lost: Some(conn) });
         }
     }
 
@@ -147,9 +150,11 @@ impl Sessions {
 
 impl Session {
     /// What the device of a user who is rung by pushes has not acknowledged.
-    fn take_unacked(&mut self) -> Vec<SharedMessage> {
-        let live = self.live_mut().filter(|live| live.is_master());
-        live.map_or_else(Vec::new, |live| live.unacked.take_all())
+    fn take_unacked(&mut self, ctx: &mut Context) -> Option<Vec<SharedMessage>> {
+        let live = self.live_mut()?;
+        let messages = live.unacked.take_all(&mut ctx.unacked_size);
+        let is_wanted = (ctx.settings.tells | ctx.tells) & tell::OFFLINE != 0;
+        (is_wanted && live.is_master()).then_some(messages)
     }
 }
 

@@ -7,15 +7,15 @@ use crate::{
     id::{ChannelId, Name},
     map::Map,
     message::Message,
-    shard::routing::KEPT_MS,
+    shard::{ids::ms_between, routing::KEPT_MS},
 };
 
 /// How many channels a session remembers.
 const CHANNELS_MAX: usize = 256;
 /// How many ids of messages without a place in a channel.
 const IDS_MAX: usize = 256;
-/// How many of its own messages: at least as many as a follower keeps of one slot.
-const SENT_MAX: usize = 2_048;
+/// How many of its own messages regardless of their age. Further ones are kept while they may be redelivered.
+const SENT_MIN: usize = 2_048;
 
 /// Where a push stands among those that a session has got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(super) enum Order {
 
 /// How many seqs one block has.
 const BLOCK: u64 = 128;
-/// Blocks before the newest: as many as a follower keeps of one slot.
+/// Blocks before the newest: more than a channel's window.
 const OLDER_MAX: usize = 13;
 
 /// The last seqs of a channel that were pushed.
@@ -136,9 +136,8 @@ impl Memory {
     /// A message comes from here.
     pub(super) fn sent(&mut self, message_id: i64, now_ms: u64) {
         self.last_ms = now_ms;
-        if self.sent.len() >= SENT_MAX {
-            self.sent.pop_front();
-        }
+        let is_old = |first: &mut i64| ms_between(*first, message_id) > KEPT_MS;
+        while self.sent.len() >= SENT_MIN && self.sent.pop_front_if(is_old).is_some() {}
         self.sent.push_back(message_id);
     }
 
@@ -206,6 +205,15 @@ mod tests {
         assert_eq!(own(&mut memory, 0, 8), Order::Again);
         memory.know(9, 0);
         assert_eq!(own(&mut memory, 5, 9), Order::Again);
+    }
+
+    #[test]
+    fn a_fast_sender_recognizes_its_messages_while_they_may_be_redelivered() {
+        let mut memory = Memory::default();
+        (1..10_000).for_each(|id| memory.sent(id, 0));
+        assert!(memory.has_sent(1));
+        memory.sent(i64::MAX, 0);
+        assert_eq!(memory.sent.len(), SENT_MIN);
     }
 
     #[test]

@@ -20,6 +20,7 @@ mod recvack;
 mod repeat;
 mod submit;
 mod unacked;
+mod window;
 
 use std::{cmp::Reverse, collections::BinaryHeap, net::SocketAddr, ops::Range, sync::Arc};
 
@@ -29,6 +30,7 @@ use self::{
     read::Flow,
     submit::{RpcSends, Unchecked},
     unacked::UnackedQueue,
+    window::{Reading, SendWindow},
 };
 use super::context::Context;
 use crate::{
@@ -61,6 +63,9 @@ pub(crate) struct Sessions {
     /// A draining node ends its clients' connections.
     leaving: Option<Leaving>,
     next_retry_scan_ms: u64,
+    /// The next place in `conns` for the retransmission scan in progress.
+    retry_cursor: Option<usize>,
+    window: SendWindow,
     /// SENDs whose keys are checked together.
     unchecked: Unchecked,
     /// RECVs that are sealed together.
@@ -90,6 +95,7 @@ struct Link {
     traffic: Traffic,
     /// Nothing more is read: it ends when its sends are answered.
     ending: Option<CloseCode>,
+    reading: Reading,
     session: Session,
 }
 
@@ -166,8 +172,10 @@ struct Live {
     rpc_sends: Option<Box<RpcSends>>,
     /// Sends without answer.
     waiting: u32,
+    /// Their bytes in the send window.
+    waiting_size: u32,
     /// The second in which sends are counted, and how many there were.
-    send_second: u64,
+    send_second: u32,
     sends: u32,
 }
 
@@ -250,6 +258,7 @@ impl Sessions {
                 woke_mono_ms: 0,
                 traffic: Traffic::default(),
                 ending: None,
+                reading: Reading::Active,
                 session: Session::Greeting,
             },
         });
@@ -295,7 +304,7 @@ impl Sessions {
         self.end_leaving(ctx);
         if ctx.now.mono_ms >= self.next_retry_scan_ms {
             self.next_retry_scan_ms = ctx.now.mono_ms + ctx.settings.retry_scan_ms;
-            self.repeat_unacked(ctx);
+            self.retry_cursor.get_or_insert(0);
         }
     }
 

@@ -8,6 +8,7 @@ use super::{
     unacked::Waiting,
 };
 use crate::{
+    budget::Queue,
     channel_info::kind,
     effect::{Effect, Outbox},
     id::{ConnId, SYSTEM_UID},
@@ -24,6 +25,10 @@ use crate::{
 
 /// The first protocol version that knows EVENT (docs/protocol.md#event).
 const EVENT_VERSION_MIN: u8 = 5;
+
+/// While the shard is over its budget for unacknowledged RECVs, each connection shrinks towards these limits.
+const RESERVED_COUNT: usize = 64;
+const RESERVED_SIZE: usize = 256 << 10;
 
 /// The packet that was written last, for the next receiver of the same message. A plain one stands in the outbox once for
 /// all. An encrypted one is copied while it is blank, so the batch must not be sealed in between.
@@ -47,8 +52,16 @@ impl Last {
 }
 
 impl Sessions {
-    /// Writes a message to connections of this shard.
-    pub(crate) fn push(&mut self, ctx: &mut Context, message: &SharedMessage, conns: &[ConnId]) {
+    /// Writes a message to connections of this shard, which are some of the `sharers` that get it here.
+    pub(crate) fn push(
+        &mut self,
+        ctx: &mut Context,
+        message: &SharedMessage,
+        conns: &[ConnId],
+        sharers: usize,
+    ) {
+        let charge = Waiting::charge_of(message, sharers);
+        let is_over_budget = ctx.unacked_size > ctx.settings.budget.limit(Queue::Unacked);
         let mut last = Last::default();
         let order = ctx.routing.has_peers().then(|| order_of(message));
         let mut late = Vec::new();
@@ -94,8 +107,9 @@ impl Sessions {
                 ctx.out.effects.push(Effect::Trace(step.into()));
             }
             if message.is_stored() {
-                live.unacked.push(Waiting::new(message.clone(), ctx.now.mono_ms));
-                live.shrink_unacked(ctx, is_silent);
+                let waiting = Waiting::new(message.clone(), charge, ctx.now.mono_ms);
+                live.unacked.push(waiting, &mut ctx.unacked_size);
+                live.shrink_unacked(ctx, is_silent, is_over_budget);
             }
         }
         if self.batch.is_full() {
@@ -114,16 +128,21 @@ impl Sessions {
 impl Live {
     /// Lets go of RECVs without RECVACK, if they are too many. A main device that has so many and says
     /// nothing is as good as away: the receiver of webhooks is told of them.
-    fn shrink_unacked(&mut self, ctx: &mut Context, is_silent: bool) {
-        let (count_max, size_max) = (ctx.settings.unacked_count_max, ctx.settings.unacked_size_max);
-        let (messages, count) = self.unacked.shrink(count_max, size_max);
-        if messages.is_empty() {
+    fn shrink_unacked(&mut self, ctx: &mut Context, is_silent: bool, is_over_budget: bool) {
+        let (mut count_max, mut size_max) =
+            (ctx.settings.unacked_count_max, ctx.settings.unacked_size_max);
+        if is_over_budget {
+            count_max = count_max.min(self.unacked.count().saturating_sub(2).max(RESERVED_COUNT));
+            size_max = size_max.min(RESERVED_SIZE);
+        }
+        if !self.unacked.exceeds(count_max, size_max) {
             return;
         }
+        let (messages, count) = self.unacked.shrink((count_max, size_max), &mut ctx.unacked_size);
         ctx.vars.retries_dropped += u64::try_from(count).unwrap_or(u64::MAX);
         if is_silent && self.is_master() {
             let uid = self.uid.clone();
-            ctx.local.push_back(Task::Unacknowledged { uid, messages, is_lost: false });
+            ctx.local.push_back(Task::Unacknowledged { uid, messages, lost: None });
         }
     }
 }

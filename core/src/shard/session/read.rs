@@ -81,6 +81,9 @@ impl Sessions {
             if matches!(link.session, Session::Authenticating(_)) {
                 break Flow::Pause;
             }
+            if link.is_paused() {
+                break Flow::Next;
+            }
             let written = ctx.out.bytes.len();
             let incoming = feed.next(&mut ctx.out.bytes);
             if ctx.out.bytes.len() > written {
@@ -159,6 +162,7 @@ impl Sessions {
             (Session::Authenticating(_), _) => Flow::Pause,
             (Session::Live(_), Frame::Send(send)) => {
                 submit(ctx, link, &send, &mut self.unchecked);
+                self.window.on_send(ctx, link, send.payload.len());
                 if self.unchecked.is_full() {
                     self.take_sends(ctx);
                 }
@@ -205,7 +209,9 @@ impl Sessions {
             }
             (Session::Authenticating(_), _) => Flow::Pause,
             (Session::Live(_), RpcCall::Send(send)) => {
+                let size = send.payload.len();
                 submit_rpc(ctx, link, (send, id.into_owned()));
+                self.window.on_send(ctx, link, size);
                 Flow::Next
             }
             (Session::Live(_), RpcCall::Recvack(ack)) => {

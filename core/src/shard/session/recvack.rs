@@ -57,7 +57,7 @@ pub(super) fn on_recvack(ctx: &mut Context, link: &mut Link, (flags, message_id)
     let Some(live) = link.session.live_mut().filter(|_| !flags.no_persist) else {
         return;
     };
-    let Some(message) = live.unacked.acknowledge(message_id) else {
+    let Some(message) = live.unacked.acknowledge(message_id, &mut ctx.unacked_size) else {
         return;
     };
     if ctx.settings.traces && message.channel.kind == kind::PERSON {

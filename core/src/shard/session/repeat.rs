@@ -1,44 +1,68 @@
-//! RECVs that nobody acknowledges are repeated (docs/protocol.md#recv).
+//! Retransmission of unacknowledged RECVs (docs/protocol.md#recv): a periodic scan of all connections, in slices.
 
 use super::{
-    Sessions,
+    Link, Sessions,
     push::{Last, write_recv},
 };
-use crate::shard::context::Context;
+use crate::{shard::context::Context, wire::crypto::Batch};
+
+/// The work of one step, in bytes. A RECV counts its message, and visiting a connection [`VISIT_COST`].
+const SLICE_COST: usize = 64 << 10;
+const VISIT_COST: usize = 32;
 
 impl Sessions {
-    /// Repeats what was not acknowledged in time, but not what was repeated enough.
-    pub(super) fn repeat_unacked(&mut self, ctx: &mut Context) {
-        let now = ctx.now.mono_ms;
-        let due_ms = now.saturating_sub(ctx.settings.retry_ms);
-        for entry in self.conns.iter_mut().flatten() {
-            let conn = entry.link.conn;
-            let due_ms = due_ms.min(entry.link.read_until_ms(now));
-            let Some(live) = entry.link.session.live_mut() else {
-                continue;
-            };
-            live.forget_old(now);
-            for mut waiting in live.unacked.take_due(due_ms) {
-                if waiting.tries >= ctx.settings.retry_count_max {
-                    ctx.vars.retries_dropped += 1;
-                    if live.is_master() {
-                        live.unacked.give_up(waiting.message);
-                    }
-                    continue;
-                }
-                (waiting.pushed_ms, waiting.tries) = (now, waiting.tries + 1);
-                let mut last = Last::default();
-                let batch = &mut self.batch;
-                let size = write_recv(&mut ctx.out, conn, live, &waiting.message, &mut last, batch);
-                if self.batch.is_full() {
-                    self.batch.seal(&mut ctx.out.bytes);
-                }
-                if let Some(size) = size {
-                    entry.link.traffic.count_message_out(size);
-                    ctx.vars.traffic.count_message_out(size);
-                }
-                live.unacked.push(waiting);
+    pub(crate) fn is_retransmitting(&self) -> bool {
+        self.retry_cursor.is_some()
+    }
+
+    /// Continues the scan, if one is in progress.
+    pub(crate) fn repeat_unacked(&mut self, ctx: &mut Context) {
+        let mut left = SLICE_COST;
+        while left > 0
+            && let Some(place) = self.retry_cursor
+        {
+            if let Some(Some(entry)) = self.conns.get_mut(place) {
+                entry.link.repeat_unacked(ctx, &mut self.batch, &mut left);
             }
+            if left > 0 {
+                self.retry_cursor = Some(place + 1).filter(|next| *next < self.conns.len());
+            }
+            left = left.saturating_sub(VISIT_COST);
+        }
+    }
+}
+
+impl Link {
+    /// Retransmits overdue RECVs until none is left or `left` is used up.
+    fn repeat_unacked(&mut self, ctx: &mut Context, batch: &mut Batch, left: &mut usize) {
+        let now = ctx.now.mono_ms;
+        let due_ms = now.saturating_sub(ctx.settings.retry_ms.max(1)).min(self.read_until_ms(now));
+        let Some(live) = self.session.live_mut() else {
+            return;
+        };
+        live.forget_old(now);
+        while *left > 0
+            && let Some(mut waiting) = live.unacked.pop_due(due_ms, &mut ctx.unacked_size)
+        {
+            *left = left.saturating_sub(waiting.message.size());
+            if waiting.tries >= ctx.settings.retry_count_max {
+                ctx.vars.retries_dropped += 1;
+                if live.is_master() {
+                    live.unacked.give_up(waiting, &mut ctx.unacked_size);
+                }
+                continue;
+            }
+            (waiting.pushed_ms, waiting.tries) = (now, waiting.tries + 1);
+            let last = &mut Last::default();
+            let size = write_recv(&mut ctx.out, self.conn, live, &waiting.message, last, batch);
+            if batch.is_full() {
+                batch.seal(&mut ctx.out.bytes);
+            }
+            if let Some(size) = size {
+                self.traffic.count_message_out(size);
+                ctx.vars.traffic.count_message_out(size);
+            }
+            live.unacked.push(waiting, &mut ctx.unacked_size);
         }
     }
 }

@@ -290,9 +290,9 @@ impl Sessions {
         ctx.vars.sendacks += 1;
         ctx.vars.sends_refused += u64::from(!reason.is_success());
         let written = ctx.vars.traffic.bytes_out;
+        self.window.on_acknowledged(ctx, &mut entry.link);
         let mut rpc_id = None;
         if let Some(live) = entry.link.session.live_mut() {
-            live.waiting = live.waiting.saturating_sub(1);
             if !reason.is_success() {
                 ctx.vars.sends_refused_by.count(reason);
                 ctx.log_refusal(Refused::Send, &live.uid, reason.cause());
@@ -348,7 +348,7 @@ impl Live {
         }
         let per_second_max = ctx.settings.sends_per_second_max;
         if per_second_max > 0 {
-            let second = now_ms / 1000;
+            let second = u32::try_from(now_ms / 1000).unwrap_or(u32::MAX);
             if second != self.send_second {
                 (self.send_second, self.sends) = (second, 0);
             }

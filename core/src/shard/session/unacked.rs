@@ -13,96 +13,139 @@ pub(super) struct Waiting {
     pub(super) pushed_ms: u64,
     /// How often it was repeated.
     pub(super) tries: u8,
+    /// Its bytes in the shard's budget.
+    charge: u32,
 }
 
 impl Waiting {
     /// One that is written now for the first time.
-    pub(super) fn new(message: SharedMessage, now_ms: u64) -> Self {
-        Self { message, pushed_ms: now_ms, tries: 0 }
+    pub(super) fn new(message: SharedMessage, charge: u32, now_ms: u64) -> Self {
+        Self { message, pushed_ms: now_ms, tries: 0, charge }
+    }
+
+    /// A queue entry with its spare capacity, and one connection's part of a shared message.
+    pub(super) fn charge_of(message: &SharedMessage, sharers: usize) -> u32 {
+        u32::try_from(2 * size_of::<Self>() + message.size() / sharers.max(1)).unwrap_or(u32::MAX)
     }
 }
 
-/// What a connection has not acknowledged.
+/// How far an acknowledgement is searched for if its RECV has probably been dropped.
+const STALE_SEARCH: usize = 8;
+
+/// What a connection has not acknowledged. Methods keep `total`, the charges of all connections, up to date.
 #[derive(Debug, Default)]
 pub(super) struct UnackedQueue {
     queue: VecDeque<Waiting>,
-    /// Repeated enough. They are kept until they are acknowledged, or told in the end.
-    #[expect(clippy::box_collection, reason = "few sessions have any, and each has this field")]
-    given_up: Option<Box<VecDeque<SharedMessage>>>,
-    /// Bytes of content of both.
+    lag: Option<Box<Lag>>,
+    /// Bytes of content.
     size: usize,
+}
+
+/// State that only a client that is far behind needs.
+#[derive(Debug, Default)]
+struct Lag {
+    /// Repeated enough. They are kept until they are acknowledged, or told in the end.
+    given_up: VecDeque<Waiting>,
+    /// The highest message id dropped by [`UnackedQueue::shrink`].
+    dropped_id: i64,
 }
 
 impl UnackedQueue {
     /// How many wait.
     pub(super) fn count(&self) -> usize {
-        self.queue.len() + self.given_up.as_ref().map_or(0, |given_up| given_up.len())
+        self.queue.len() + self.lag.as_ref().map_or(0, |lag| lag.given_up.len())
+    }
+
+    fn charge(&mut self, waiting: &Waiting, total: &mut usize) {
+        self.size += waiting.message.payload.len();
+        *total += waiting.charge as usize;
+    }
+
+    fn refund(&mut self, waiting: &Waiting, total: &mut usize) {
+        self.size -= waiting.message.payload.len();
+        *total -= waiting.charge as usize;
     }
 
     /// Adds one that was written just now.
-    pub(super) fn push(&mut self, unacked: Waiting) {
-        self.size += unacked.message.payload.len();
-        self.queue.push_back(unacked);
+    pub(super) fn push(&mut self, waiting: Waiting, total: &mut usize) {
+        self.charge(&waiting, total);
+        self.queue.push_back(waiting);
     }
 
     /// Adds one that is not repeated any more.
-    pub(super) fn give_up(&mut self, message: SharedMessage) {
-        self.size += message.payload.len();
-        self.given_up.get_or_insert_default().push_back(message);
+    pub(super) fn give_up(&mut self, waiting: Waiting, total: &mut usize) {
+        self.charge(&waiting, total);
+        self.lag.get_or_insert_default().given_up.push_back(waiting);
     }
 
     /// The client has the message, which is given back. Unknown ids are ignored.
-    pub(super) fn acknowledge(&mut self, message_id: i64) -> Option<SharedMessage> {
-        // Clients acknowledge in order: nearly always it is the first.
-        let message = if let Some(place) =
-            self.queue.iter().position(|unacked| unacked.message.id == message_id)
-        {
-            self.queue.remove(place)?.message
-        } else {
-            let given_up = self.given_up.as_mut()?;
-            let place = given_up.iter().position(|message| message.id == message_id)?;
-            given_up.remove(place)?
+    pub(super) fn acknowledge(
+        &mut self,
+        message_id: i64,
+        total: &mut usize,
+    ) -> Option<SharedMessage> {
+        // Clients acknowledge in order: nearly always it is the first. A full search for each dropped one would slow
+        // an overloaded shard down further.
+        let is_stale = self.lag.as_ref().is_some_and(|lag| message_id <= lag.dropped_id);
+        let reach = if is_stale { STALE_SEARCH } else { usize::MAX };
+        let is_it = |waiting: &Waiting| waiting.message.id == message_id;
+        let take = |queue: &mut VecDeque<Waiting>| {
+            let place = queue.iter().take(reach).position(is_it)?;
+            queue.remove(place)
         };
-        self.size -= message.payload.len();
-        if self.queue.is_empty() && self.queue.capacity() > 32 {
-            self.queue = VecDeque::new();
+        let waiting = match self.queue.pop_front_if(|first| is_it(first)) {
+            Some(first) => first,
+            None => take(&mut self.queue).or_else(|| take(&mut self.lag.as_mut()?.given_up))?,
+        };
+        self.refund(&waiting, total);
+        if self.queue.is_empty() {
+            self.lag.take_if(|lag| lag.given_up.is_empty());
+            if self.queue.capacity() > 32 {
+                self.queue = VecDeque::new();
+            }
         }
-        self.given_up.take_if(|given_up| given_up.is_empty());
-        Some(message)
+        Some(waiting.message)
+    }
+
+    /// Removes the oldest, starting with those that are not repeated any more.
+    fn pop_oldest(&mut self, total: &mut usize) -> Option<SharedMessage> {
+        let given_up = self.lag.as_mut().and_then(|lag| lag.given_up.pop_front());
+        let waiting = given_up.or_else(|| self.queue.pop_front())?;
+        self.refund(&waiting, total);
+        Some(waiting.message)
     }
 
     /// Gives back what was never acknowledged, oldest push first.
-    pub(super) fn take_all(&mut self) -> Vec<SharedMessage> {
-        self.size = 0;
-        let queue = std::mem::take(&mut self.queue).into_iter().map(|unacked| unacked.message);
-        self.given_up.take().into_iter().flat_map(|given_up| *given_up).chain(queue).collect()
+    pub(super) fn take_all(&mut self, total: &mut usize) -> Vec<SharedMessage> {
+        std::iter::from_fn(|| self.pop_oldest(total)).collect()
     }
 
-    /// Takes out messages until the rest is within the bounds: first those that are not repeated any more, then
-    /// the oldest. Says how many of them would have been repeated.
+    pub(super) fn exceeds(&self, count_max: usize, size_max: usize) -> bool {
+        self.count() > count_max || (self.size > size_max && self.count() > 1)
+    }
+
+    /// Takes out the oldest until the rest is within the limits. Says how many of them would have been repeated.
     pub(super) fn shrink(
         &mut self,
-        count_max: usize,
-        size_max: usize,
+        (count_max, size_max): (usize, usize),
+        total: &mut usize,
     ) -> (Vec<SharedMessage>, usize) {
         let (mut dropped, repeated) = (Vec::new(), self.queue.len());
-        while self.count() > count_max || (self.size > size_max && self.count() > 1) {
-            let oldest = || self.queue.pop_front().map(|unacked| unacked.message);
-            let given_up = self.given_up.as_mut().and_then(|given_up| given_up.pop_front());
-            if let Some(message) = given_up.or_else(oldest) {
-                self.size -= message.payload.len();
-                dropped.push(message);
-            }
+        while self.exceeds(count_max, size_max)
+            && let Some(message) = self.pop_oldest(total)
+        {
+            let lag = self.lag.get_or_insert_default();
+            lag.dropped_id = lag.dropped_id.max(message.id);
+            dropped.push(message);
         }
         (dropped, repeated - self.queue.len())
     }
 
-    /// Takes out those that were written at this time or earlier.
-    pub(super) fn take_due(&mut self, pushed_ms: u64) -> Vec<Waiting> {
-        let due = self.queue.iter().take_while(|u| u.pushed_ms <= pushed_ms).count();
-        let taken: Vec<Waiting> = self.queue.drain(..due).collect();
-        self.size -= taken.iter().map(|unacked| unacked.message.payload.len()).sum::<usize>();
-        taken
+    /// Takes out the first, if it was written at this time or earlier.
+    pub(super) fn pop_due(&mut self, pushed_ms: u64, total: &mut usize) -> Option<Waiting> {
+        let waiting = self.queue.pop_front_if(|first| first.pushed_ms <= pushed_ms)?;
+        self.refund(&waiting, total);
+        Some(waiting)
     }
 }
 
@@ -113,35 +156,43 @@ mod tests {
     use super::*;
     use crate::message::Message;
 
-    fn queue(ids: impl Iterator<Item = i64>) -> UnackedQueue {
+    fn queue(ids: impl Iterator<Item = i64>, total: &mut usize) -> UnackedQueue {
         let mut queue = UnackedQueue::default();
         for (pushed_ms, id) in (1..).zip(ids) {
             let message =
                 Arc::new(Message { id, payload: vec![0; 10].into(), ..Message::example() });
-            queue.push(Waiting::new(message, pushed_ms));
+            queue.push(Waiting::new(message, 1, pushed_ms), total);
         }
         queue
     }
 
+    fn take_due(queue: &mut UnackedQueue, pushed_ms: u64, total: &mut usize) -> Vec<Waiting> {
+        std::iter::from_fn(|| queue.pop_due(pushed_ms, total)).collect()
+    }
+
     #[test]
     fn bounds_drop_the_oldest_and_keep_the_last() {
-        let mut waiting = queue(1..=10);
+        let total = &mut 0;
+        let mut waiting = queue(1..=10, total);
         let mut shrink = |count_max, size_max| -> Vec<i64> {
-            let (dropped, count) = waiting.shrink(count_max, size_max);
+            let (dropped, count) = waiting.shrink((count_max, size_max), total);
             assert_eq!(dropped.len(), count);
             dropped.iter().map(|message| message.id).collect()
         };
         assert_eq!(shrink(8, 1_000), [1, 2]);
         assert_eq!(shrink(8, 35), [3, 4, 5, 6, 7]);
         assert_eq!(shrink(8, 0), [8, 9], "one stays however large");
-        assert!(waiting.acknowledge(10).is_some() && waiting.acknowledge(10).is_none());
-        assert_eq!((waiting.count(), waiting.size), (0, 0));
+        assert!(
+            waiting.acknowledge(10, total).is_some() && waiting.acknowledge(10, total).is_none()
+        );
+        assert_eq!((waiting.count(), waiting.size, *total), (0, 0, 0));
     }
 
     #[test]
     fn only_what_is_due_comes_out() {
-        let mut waiting = queue(1..=4);
-        let due: Vec<i64> = waiting.take_due(2).iter().map(|u| u.message.id).collect();
+        let total = &mut 0;
+        let mut waiting = queue(1..=4, total);
+        let due: Vec<i64> = take_due(&mut waiting, 2, total).iter().map(|u| u.message.id).collect();
         assert_eq!(due, [1, 2]);
         assert_eq!((waiting.count(), waiting.size), (2, 20));
     }
@@ -151,21 +202,25 @@ mod tests {
         let ids = |messages: &[SharedMessage]| -> Vec<i64> {
             messages.iter().map(|message| message.id).collect()
         };
-        let mut waiting = queue(1..=6);
-        for given_up in waiting.take_due(4) {
-            waiting.give_up(given_up.message);
+        let total = &mut 0;
+        let mut waiting = queue(1..=6, total);
+        for given_up in take_due(&mut waiting, 4, total) {
+            waiting.give_up(given_up, total);
         }
         assert_eq!((waiting.count(), waiting.size), (6, 60));
-        let due: Vec<Waiting> = waiting.take_due(u64::MAX);
+        let due: Vec<Waiting> = take_due(&mut waiting, u64::MAX, total);
         assert_eq!(due.iter().map(|unacked| unacked.message.id).collect::<Vec<i64>>(), [5, 6]);
-        due.into_iter().for_each(|unacked| waiting.push(unacked));
-        let (dropped, count) = waiting.shrink(5, 1_000);
+        due.into_iter().for_each(|unacked| waiting.push(unacked, total));
+        let (dropped, count) = waiting.shrink((5, 1_000), total);
         assert_eq!((ids(&dropped), count), (vec![1], 0), "it was counted when it was given up");
-        assert!(waiting.acknowledge(3).is_some() && waiting.acknowledge(3).is_none());
-        let (dropped, count) = waiting.shrink(1, 1_000);
+        assert!(waiting.acknowledge(3, total).is_some() && waiting.acknowledge(3, total).is_none());
+        let (dropped, count) = waiting.shrink((1, 1_000), total);
         assert_eq!((ids(&dropped), count), (vec![2, 4, 5], 1));
-        dropped.into_iter().take(1).for_each(|message| waiting.give_up(message));
-        assert_eq!(ids(&waiting.take_all()), [2, 6]);
-        assert_eq!((waiting.count(), waiting.size), (0, 0));
+        dropped
+            .into_iter()
+            .take(1)
+            .for_each(|message| waiting.give_up(Waiting::new(message, 1, 0), total));
+        assert_eq!(ids(&waiting.take_all(total)), [2, 6]);
+        assert_eq!((waiting.count(), waiting.size, *total), (0, 0, 0));
     }
 }

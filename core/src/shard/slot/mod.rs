@@ -361,6 +361,10 @@ impl Slots {
         busy.collect::<Vec<String>>().join("; ")
     }
 
+    pub(crate) fn state_queue_size(&self) -> usize {
+        self.state_queue_size
+    }
+
     /// The store's writer has taken over so many bytes.
     pub(crate) fn on_persisted(&mut self, size: usize) {
         self.state_queue_size = self.state_queue_size.saturating_sub(size);

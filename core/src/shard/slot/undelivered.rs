@@ -5,15 +5,13 @@ use std::collections::VecDeque;
 
 use super::Slots;
 use crate::{
+    budget::Queue,
     envelope::{Envelope, Part, Plan},
     id::{ChannelId, NodeId, ShardAddr, ShardId, SlotId},
     message::SharedMessage,
     shard::{context::Context, routing::KEPT_MS},
 };
 
-/// The content of a message counts as no more than this: a large one would leave no room for those before it, nor
-/// for itself.
-const COUNTED_MAX: usize = 32 << 10;
 /// How long it keeps them: as long as the leader.
 const RECENT_MS: i64 = KEPT_MS.cast_signed();
 
@@ -37,13 +35,37 @@ pub(crate) struct Recent {
     queue: VecDeque<Kept>,
     size: usize,
     delivered: u64,
+    /// The index of the last message that was dropped for lack of memory.
+    dropped: u64,
 }
 
 fn size_of(kept: &Kept) -> usize {
-    160 + kept.message.payload.len().min(COUNTED_MAX)
+    kept.message.size()
 }
 
 impl Slots {
+    pub(crate) fn undelivered_size(&self) -> usize {
+        self.by_id.values().map(|state| state.recent.size).sum()
+    }
+
+    /// Drops a slot's oldest messages while the budget is exceeded and the slot holds more than an equal share.
+    pub(super) fn limit_undelivered(&mut self, ctx: &Context, slot: SlotId) {
+        let limit = ctx.settings.budget.limit(Queue::Redelivery);
+        let share = limit / self.by_id.len().max(1);
+        while self.by_id.get(&slot).is_some_and(|state| state.recent.size > share)
+            && self.undelivered_size() > limit
+            && let Some(recent) = self.by_id.get_mut(&slot).map(|state| &mut state.recent)
+        {
+            recent.dropped = recent.queue.front().map_or(0, |first| first.index);
+            recent.pop();
+        }
+    }
+
+    /// Whether [`Self::undelivered`] is incomplete, so that sessions may miss messages.
+    pub(crate) fn has_dropped_undelivered(&self, slot: SlotId) -> bool {
+        self.by_id.get(&slot).is_some_and(|state| state.recent.dropped > state.recent.delivered)
+    }
+
     /// What must be delivered by whoever leads the slot now; `None`: there is no such slot here.
     pub(crate) fn undelivered(&self, slot: SlotId, clock_ms: i64) -> Option<Vec<Kept>> {
         let kept = self.by_id.get(&slot)?.recent.queue.iter();
@@ -61,10 +83,8 @@ impl Slots {
             let to = ShardAddr { node: with, shard: ShardId::of(slot, peer.shard_count) };
             let kept = state.recent.queue.iter().filter(|kept| kept.applied_ms < peer.since_ms);
             for Kept { index, applied_ms, message, recipients } in kept {
-                let uids =
-                    recipients.iter().flat_map(|plan| plan.iter()).flat_map(|part| &*part.uids);
-                let size =
-                    160 + message.payload.len() + uids.map(|uid| 8 + uid.len()).sum::<usize>();
+                let parts = recipients.iter().flat_map(|plan| plan.iter());
+                let size = message.size() + parts.map(|part| part.uids.size()).sum::<usize>();
                 let Some(rest) = left.checked_sub(size) else {
                     return;
                 };
@@ -86,10 +106,9 @@ impl Slots {
 }
 
 impl Recent {
-    /// A message of an entry that another has proposed. `size_max`: of all that is kept, as [`size_of`] counts it.
+    /// A message of an entry that another has proposed.
     pub(crate) fn push(
         &mut self,
-        size_max: usize,
         (index, applied_ms): (u64, i64),
         message: SharedMessage,
         recipients: Option<Plan>,
@@ -97,9 +116,7 @@ impl Recent {
         let kept = Kept { index, applied_ms, message, recipients };
         self.size += size_of(&kept);
         self.queue.push_back(kept);
-        while self.size > size_max
-            || self.queue.front().is_some_and(|first| first.applied_ms < applied_ms - RECENT_MS)
-        {
+        while self.queue.front().is_some_and(|first| first.applied_ms < applied_ms - RECENT_MS) {
             self.pop();
         }
     }

@@ -8,10 +8,13 @@ use super::cursors::MissingCursors;
 use crate::{
     channel_info::{ChannelInfo, List, ListChange, kind},
     code::Code,
-    envelope::{Epoch, Part, Plan, SendTask},
-    id::{ChannelId, Name, SYSTEM_UID, pair_of},
+    envelope::{Epoch, Part, Plan, SendTask, Uids},
+    id::{COMMAND_SUFFIX, ChannelId, Name, SYSTEM_UID, SlotId, pair_of},
     map::{Map, Set},
+    members::{Difference, MemberSet},
     row::{ChannelRows, Dated, Row, Times},
+    settings::Settings,
+    shard::flow::UNKNOWN_RECIPIENTS,
 };
 
 /// What a slot's leader and its replicas know of a channel. Small while it has no lists: every
@@ -25,7 +28,7 @@ pub(crate) struct Channel {
     times: Times,
     pub(crate) last_seq: u64,
     lists: Option<Box<Lists>>,
-    /// Recipients by slot; made on demand, dropped when members change.
+    /// Recipients by slot; built on demand.
     plan: Option<Plan>,
     /// Sends that wait for an answer from another slot, and those behind them: written order.
     gate: VecDeque<Gated>,
@@ -40,6 +43,8 @@ struct Lists {
     deny: Map<Name, i64>,
     allow: Map<Name, i64>,
     recipients: Map<Name, i64>,
+    /// Uids that have joined or left since `Channel::plan` was last brought up to date.
+    unplanned: Vec<Name>,
 }
 
 /// A send at the gate.
@@ -67,6 +72,7 @@ impl Channel {
                 deny: rows.deny.into_iter().collect(),
                 allow: rows.allow.into_iter().collect(),
                 recipients: rows.recipients.into_iter().collect(),
+                unplanned: Vec::new(),
             })
         });
         Self {
@@ -209,10 +215,18 @@ impl Channel {
         rows: &mut Vec<Row>,
     ) {
         let channel = self.id.clone();
-        if matches!(list, List::Members | List::Recipients) {
-            self.plan = None;
-        }
         let lists = self.lists.get_or_insert_default();
+        if matches!(list, List::Members | List::Recipients) {
+            let first = self.plan.as_ref().and_then(|plan| plan.first());
+            let is_incremental = first.is_some_and(|part| part.uids.as_set().is_some())
+                && matches!(change, ListChange::Add | ListChange::Remove)
+                && lists.unplanned.len() + uids.len() <= lists.members.len() / 2;
+            if is_incremental {
+                lists.unplanned.extend_from_slice(uids);
+            } else {
+                (self.plan, lists.unplanned) = (None, Vec::new());
+            }
+        }
         let items = match list {
             List::Members => &mut lists.members,
             List::Deny => &mut lists.deny,
@@ -292,14 +306,52 @@ impl Channel {
         self.has(List::Members, uid) || self.visitor() == Some(uid)
     }
 
-    /// The recipients grouped by slot, cached while the members stay.
-    pub(crate) fn plan(&mut self, slot_count: u16) -> Plan {
-        if let Some(plan) = &self.plan {
-            return plan.clone();
+    /// About how many users get its messages, without listing them.
+    pub(crate) fn recipient_estimate(&self) -> usize {
+        if kind::is_pair(self.id.kind) {
+            2
+        } else if self.id.id.ends_with(COMMAND_SUFFIX) {
+            UNKNOWN_RECIPIENTS
+        } else {
+            self.lists.as_ref().map_or(0, |lists| lists.members.len() + lists.recipients.len())
         }
-        let plan = Part::plan(self.recipients(), slot_count);
-        self.plan = Some(plan.clone());
-        plan
+    }
+
+    /// The current recipients grouped by slot. Plans returned earlier do not change.
+    pub(crate) fn plan(&mut self, settings: &Settings) -> Plan {
+        let slot_count = settings.slot_count;
+        let unplanned = self.lists.as_mut().map(|lists| std::mem::take(&mut lists.unplanned));
+        let plan = match (&self.plan, unplanned.filter(|uids| !uids.is_empty())) {
+            (Some(plan), None) => return plan.clone(),
+            (Some(plan), Some(uids)) => self.updated_plan(plan, uids, slot_count),
+            (None, _) if kind::is_pair(self.id.kind) => Part::plan(self.recipients(), slot_count),
+            (None, _) => {
+                Part::member_plan(self.recipients(), slot_count, settings.inline_members_max)
+            }
+        };
+        self.plan.insert(plan).clone()
+    }
+
+    /// The next version of a plan of member sets, after these uids have joined or left.
+    fn updated_plan(&self, plan: &[Part], uids: Vec<Name>, slot_count: u16) -> Plan {
+        let mut changes: Map<SlotId, Difference> = Map::default();
+        for uid in uids.into_iter().filter(|uid| &**uid != SYSTEM_UID && !uid.is_empty()) {
+            let change = changes.entry(SlotId::of(&uid, slot_count)).or_default();
+            let is_given = self.id.kind == kind::TEMP && self.has(List::Recipients, &uid);
+            if is_given || self.has_recipient(&uid) {
+                change.added.push(uid);
+            } else {
+                change.removed.push(uid);
+            }
+        }
+        let mut sets: Map<SlotId, MemberSet> =
+            plan.iter().filter_map(|part| Some((part.slot, part.uids.as_set()?.clone()))).collect();
+        for (slot, change) in changes {
+            let set = sets.entry(slot).or_default();
+            *set = set.changed(change);
+        }
+        let sets = sets.into_iter().filter(|(_, set)| set.len() > 0);
+        sets.map(|(slot, set)| Part { slot, uids: Uids::Set(set) }).collect()
     }
 }
 

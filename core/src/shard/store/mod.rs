@@ -428,8 +428,9 @@ impl Store {
         let rests = self.rests_at_ms().is_some_and(|at| at <= ctx.now.mono_ms);
         let size_max = ctx.settings.cache_size_max;
         let share = |size: usize| if rests { size.min(REST_SIZE) } else { size };
-        let is_needed =
-            |_: &ChannelId, channel: &Channel| channel.has_gated() || channel.makes_cursors();
+        let is_needed = |id: &ChannelId, channel: &Channel| {
+            ctx.flow.has_waiting(id) || channel.has_gated() || channel.makes_cursors()
+        };
         self.channels.shrink(share(size_max / 2), rests, is_needed);
         let channels = &self.channels;
         let logs_in =

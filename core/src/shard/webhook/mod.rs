@@ -11,7 +11,7 @@ mod untold;
 
 use std::collections::VecDeque;
 
-use self::offline::Lookup;
+use self::offline::{Listing, Lookup};
 pub(crate) use self::{
     offline::{on_absent_request, on_recipients_request, on_unacked, tell_unacked},
     status::on_status,
@@ -25,7 +25,7 @@ use super::{
 use crate::{
     effect::Effect,
     entry::Command,
-    id::SlotId,
+    id::{ChannelId, SlotId},
     map::Map,
     message::SharedMessage,
     notice::{Dispatch, Notice, StoredNotice, WITHOUT_ROW, WebhookEvent, tell},
@@ -71,6 +71,7 @@ struct Feed {
     next_without_row: u64,
     /// Those whose recipients are being looked up.
     lookups: Map<u64, Lookup>,
+    listings: Map<ChannelId, Listing>,
     is_dropping: bool,
     next_age_check_ms: u64,
     /// What `next` was at that look.

@@ -4,11 +4,16 @@
 
 use std::sync::Arc;
 
-use super::{Sources, UnderWay, WINDOW_COUNT_MAX, Webhook, dispatch, size_of, tell};
+use super::{
+    Sources, UnderWay, WINDOW_COUNT_MAX, WINDOW_SIZE_MAX, Webhook, dispatch, size_of, tell,
+};
 use crate::{
+    budget::Queue,
     channel_info::kind,
     envelope::{Part, ShardRequest, ShardResponse},
     id::{ChannelId, Name, SYSTEM_UID, SlotId, pair_of},
+    link,
+    map::Set,
     message::SharedMessage,
     notice::{Dispatch, WITHOUT_ROW, WebhookEvent},
     shard::{
@@ -20,6 +25,17 @@ use crate::{
     },
 };
 
+/// What an event takes of the window while the number of its recipients is unknown.
+const UNKNOWN_SIZE: usize = WINDOW_SIZE_MAX / 16;
+
+/// Events that need the member list of a channel. One request is in flight at a time, because the list may be large.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    requested: Vec<u64>,
+    /// These came after the request was made, so its response may be out of date for them.
+    next: Vec<u64>,
+}
+
 /// Finds out which recipients of a message have no master session.
 #[derive(Debug)]
 pub(super) struct Lookup {
@@ -29,6 +45,23 @@ pub(super) struct Lookup {
     pub(super) left: usize,
     absent: Vec<Name>,
     pub(super) has_failed: bool,
+}
+
+impl Listing {
+    /// Requests the list for the events that wait, if any. Returns those of the previous request.
+    fn request_next(
+        &mut self,
+        ctx: &mut Context,
+        (slot, incarnation): (SlotId, u64),
+        channel: ChannelId,
+    ) -> Vec<u64> {
+        if let Some(&number) = self.next.first() {
+            let to = To::Slot(channel.slot(ctx.settings.slot_count));
+            let requester = Requester::Notice { slot, incarnation, number };
+            ctx.ask(ShardRequest::Recipients { channel }, to, requester);
+        }
+        std::mem::replace(&mut self.requested, std::mem::take(&mut self.next))
+    }
 }
 
 impl Webhook {
@@ -69,7 +102,7 @@ impl Webhook {
             Some(uids) => Some(Part::plan(uids.clone(), slots)),
             None if channel.kind == kind::PERSON => Some(Part::plan(pair_of(&channel.id), slots)),
             None if channel == message.channel => {
-                sources.store.loaded_channel(&channel).map(|channel| channel.plan(slots))
+                sources.store.loaded_channel(&channel).map(|channel| channel.plan(&ctx.settings))
             }
             None => None,
         };
@@ -85,10 +118,41 @@ impl Webhook {
                 self.on_absent(ctx, (slot, incarnation, number), Some(&[]));
             }
             None => {
-                let to = To::Slot(channel.slot(slots));
-                let requester = Requester::Notice { slot, incarnation, number };
-                ctx.ask(ShardRequest::Recipients { channel }, to, requester);
+                feed.size += if number < WITHOUT_ROW { UNKNOWN_SIZE } else { 0 };
+                let listing = feed.listings.entry(channel.clone()).or_default();
+                listing.next.push(number);
+                if listing.requested.is_empty() {
+                    listing.request_next(ctx, (slot, incarnation), channel);
+                }
             }
+        }
+    }
+
+    /// The member list of a channel has arrived; `None`: the request failed.
+    fn on_recipients(
+        &mut self,
+        ctx: &mut Context,
+        presence: &Presence,
+        (slot, incarnation): (SlotId, u64),
+        (channel, uids): (&ChannelId, Option<&[Name]>),
+    ) {
+        let Some(feed) = self.feed_of(slot, incarnation) else {
+            return;
+        };
+        let mut listing = feed.listings.swap_remove(channel).unwrap_or_default();
+        let numbers = listing.request_next(ctx, (slot, incarnation), channel.clone());
+        if !listing.requested.is_empty() {
+            feed.listings.insert(channel.clone(), listing);
+        }
+        let stored = numbers.iter().filter(|number| **number < WITHOUT_ROW).count();
+        feed.size = feed.size.saturating_sub(stored * UNKNOWN_SIZE);
+        let (slots, inline_max) = (ctx.settings.slot_count, ctx.settings.inline_members_max);
+        let plan = uids.map(|uids| Part::member_plan(uids.to_vec(), slots, inline_max));
+        for event in numbers.into_iter().map(|number| (slot, incarnation, number)) {
+            if let Some(plan) = &plan {
+                self.ask_leaders(ctx, presence, event, plan);
+            }
+            self.on_absent(ctx, event, plan.as_ref().map(|_| &[][..]));
         }
     }
 
@@ -99,30 +163,44 @@ impl Webhook {
         (slot, incarnation, number): (SlotId, u64, u64),
         plan: &[Part],
     ) {
-        let count: usize = plan.iter().map(|part| part.uids.len()).sum();
-        if let Some(feed) = self.feed_of(slot, incarnation) {
-            let more = 24 * count;
-            if let Some(lookup) = feed.lookups.get_mut(&number) {
-                lookup.left += plan.len();
-            }
-            if let Some(under_way) = feed.find(number) {
-                under_way.size += more;
-            }
-            if number < WITHOUT_ROW {
-                feed.size += more;
-            }
+        let Some(feed) = self.feed_of(slot, incarnation) else {
+            return;
+        };
+        let more = 24 * Part::count(plan);
+        // An event without a row cannot wait on disk.
+        let unstored_size = || feed.without_row.values().map(|event| event.size).sum::<usize>();
+        if number >= WITHOUT_ROW
+            && more > UNKNOWN_SIZE
+            && unstored_size() > ctx.settings.budget.limit(Queue::Requests)
+        {
+            ctx.vars.notices_dropped += 1;
+            return;
+        }
+        let Some(lookup) = feed.lookups.get_mut(&number) else {
+            return;
+        };
+        lookup.left += plan.len();
+        let channel = lookup.message.channel.clone();
+        if let Some(under_way) = feed.find(number) {
+            under_way.size += more;
+        }
+        if number < WITHOUT_ROW {
+            feed.size += more;
         }
         for part in plan {
-            if let Some(absent) = absent_of(ctx, presence, &part.uids) {
-                self.on_absent(ctx, (slot, incarnation, number), Some(&absent));
+            let is_cached = part.uids.as_set().is_some()
+                && ctx.routing.is_read_by_leader(part.slot, link::FLOW_CONTROL);
+            let request = if is_cached {
+                ShardRequest::Online { channel: channel.clone(), part: part.clone() }
             } else {
-                let request = ShardRequest::Absent { uids: part.uids.clone() };
-                ctx.ask(
-                    request,
-                    To::Slot(part.slot),
-                    Requester::Notice { slot, incarnation, number },
-                );
-            }
+                let uids = part.uids.to_list();
+                if let Some(absent) = absent_of(ctx, presence, &uids) {
+                    self.on_absent(ctx, (slot, incarnation, number), Some(&absent));
+                    continue;
+                }
+                ShardRequest::Absent { uids }
+            };
+            ctx.ask(request, To::Slot(part.slot), Requester::Notice { slot, incarnation, number });
         }
     }
 
@@ -134,21 +212,19 @@ impl Webhook {
         event: (SlotId, u64, u64),
         (request, response): (&ShardRequest, ShardResponse),
     ) {
-        match (request, response) {
-            (ShardRequest::Recipients { .. }, ShardResponse::Uids(uids)) => {
-                let plan = Part::plan(uids.to_vec(), ctx.settings.slot_count);
-                self.ask_leaders(ctx, presence, event, &plan);
-                self.on_absent(ctx, event, Some(&[]));
+        let uids = if let ShardResponse::Uids(uids) = &response { Some(&**uids) } else { None };
+        match (request, uids) {
+            (ShardRequest::Recipients { channel }, _) => {
+                self.on_recipients(ctx, presence, (event.0, event.1), (channel, uids));
             }
-            (_, ShardResponse::Uids(uids)) => self.on_absent(ctx, event, Some(&uids)),
-            (
-                _,
-                ShardResponse::Reply(_)
-                | ShardResponse::Welcome { .. }
-                | ShardResponse::Code(_)
-                | ShardResponse::OpensSender
-                | ShardResponse::NotLeader,
-            ) => self.on_absent(ctx, event, None),
+            (ShardRequest::Online { part, .. }, Some(online)) => {
+                let online: Set<&Name> = online.iter().collect();
+                let members = part.uids.as_set().into_iter().flat_map(|set| set.iter());
+                let absent: Vec<Name> =
+                    members.filter(|uid| !online.contains(uid)).cloned().collect();
+                self.on_absent(ctx, event, Some(&absent));
+            }
+            _ => self.on_absent(ctx, event, uids),
         }
     }
 

@@ -102,8 +102,8 @@ impl Slots {
         channel: &ChannelId,
     ) {
         if let Some(state) = self.by_id.get_mut(&slot) {
-            let slot_count = ctx.settings.slot_count;
-            let members = || store.loaded_channel(channel).map(|channel| channel.plan(slot_count));
+            let members =
+                || store.loaded_channel(channel).map(|channel| channel.plan(&ctx.settings));
             state.recent.settle(channel, members);
         }
     }

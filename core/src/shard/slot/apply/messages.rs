@@ -93,7 +93,7 @@ impl Slots {
         let base = message.channel.command_base();
         let recipients = match recipients {
             Some(uids) => Some(Part::plan(uids, slot_count)),
-            None => (leads && base.is_none()).then(|| channel.plan(slot_count)),
+            None => (leads && base.is_none()).then(|| channel.plan(&ctx.settings)),
         };
         let opened = if opens { opened_by(&message, base, channel) } else { Vec::new() };
         store.note_message(&message);
@@ -124,12 +124,7 @@ impl Slots {
             }
             gathered.deliveries.push(Delivery { message, recipients, except: sender.into() });
         } else if ctx.routing.has_peers() {
-            state.recent.push(
-                ctx.settings.undelivered_size_max,
-                (index, ctx.now.clock_ms()),
-                message,
-                recipients,
-            );
+            state.recent.push((index, ctx.now.clock_ms()), message, recipients);
         }
         outcome
     }

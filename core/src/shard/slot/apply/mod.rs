@@ -258,6 +258,7 @@ impl Slots {
         }
         gather_streams(store, &mut gathered);
         if !ctx.leads(slot) {
+            self.limit_undelivered(ctx, slot);
             let held = std::mem::take(&mut gathered.held).into_iter();
             gathered.answers.extend(held.map(|(waiter, outcome)| {
                 let outcome = waiter.told_by_follower(outcome);

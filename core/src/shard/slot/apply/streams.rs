@@ -48,15 +48,10 @@ impl Slots {
             if leads {
                 let channel = store.loaded_channel(&event.stream.channel);
                 let channel = channel.filter(|channel| channel.id.command_base().is_none());
-                let recipients = channel.map(|channel| channel.plan(ctx.settings.slot_count));
+                let recipients = channel.map(|channel| channel.plan(&ctx.settings));
                 gathered.deliveries.push(Delivery { message, recipients, except: Except::None });
             } else if let Some(state) = self.by_id.get_mut(&slot) {
-                state.recent.push(
-                    ctx.settings.undelivered_size_max,
-                    (index, ctx.now.clock_ms()),
-                    message,
-                    None,
-                );
+                state.recent.push((index, ctx.now.clock_ms()), message, None);
             }
         }
         replied(Reply::Event(Box::new(applied.place)))

@@ -1,0 +1,149 @@
+//! The recipients of a message, grouped by the slot that owns their presence.
+
+use std::sync::Arc;
+
+use rkyv::{
+    Archive, Archived, Deserialize, Place, Serialize,
+    rancor::{Fallible, Source},
+    ser::{Allocator, Writer},
+    vec::{ArchivedVec, VecResolver},
+    with::SerializeWith as _,
+};
+use smallvec::SmallVec;
+
+use crate::{
+    entry::AsTexts,
+    id::{ChannelId, Name, SlotId, names_size},
+    map::Map,
+    members::MemberSet,
+};
+
+/// Uids of one slot.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Part {
+    pub slot: SlotId,
+    pub uids: Uids,
+}
+
+/// Recipients grouped by slot: either all lists or all sets.
+pub(crate) type Plan = Arc<[Part]>;
+
+/// The recipients that one shard leads. Usually stored inline, because freeing another core's allocation is expensive.
+pub type Parts = SmallVec<[Part; 1]>;
+
+/// Both variants are archived as a plain list, which every release reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Uids {
+    /// Sent along with each message.
+    List(Arc<[Name]>),
+    /// Members of a large channel, which presence owners cache.
+    Set(MemberSet),
+}
+
+/// Names a member set that the receiving shard has cached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct SetVersion {
+    pub slot: SlotId,
+    /// The number of deltas applied to the empty set.
+    pub version: u64,
+}
+
+/// Advances a cached member set by one version.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct MemberDelta {
+    pub channel: ChannelId,
+    pub slot: SlotId,
+    #[rkyv(with = AsTexts)]
+    pub added: Vec<Name>,
+    #[rkyv(with = AsTexts)]
+    pub removed: Vec<Name>,
+}
+
+impl Part {
+    /// Groups uids by slot, as lists.
+    pub(crate) fn plan(uids: Vec<Name>, slot_count: u16) -> Plan {
+        Self::member_plan(uids, slot_count, usize::MAX)
+    }
+
+    /// Groups a channel's members by slot, as sets if there are more than `inline_max`.
+    pub(crate) fn member_plan(uids: Vec<Name>, slot_count: u16, inline_max: usize) -> Plan {
+        let is_inline = uids.len() <= inline_max;
+        let mut groups: Map<SlotId, Vec<Name>> = Map::default();
+        for uid in uids {
+            groups.entry(SlotId::of(&uid, slot_count)).or_default().push(uid);
+        }
+        let pack = |uids: Vec<Name>| match is_inline {
+            true => uids.into(),
+            false => Uids::Set(MemberSet::new(uids)),
+        };
+        groups.into_iter().map(|(slot, uids)| Self { slot, uids: pack(uids) }).collect()
+    }
+
+    pub(crate) fn count(parts: &[Self]) -> usize {
+        parts.iter().map(|part| part.uids.len()).sum()
+    }
+
+    /// Whether delivery to these recipients is queued per channel and sliced.
+    pub(crate) fn is_bulk(parts: &[Self], direct_max: usize) -> bool {
+        parts.first().is_some_and(|part| part.uids.as_set().is_some())
+            || Self::count(parts) > direct_max
+    }
+}
+
+impl Uids {
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Self::List(list) => list.len(),
+            Self::Set(set) => set.len(),
+        }
+    }
+
+    /// Approximate bytes, in memory or as a list on a link.
+    pub(crate) fn size(&self) -> usize {
+        match self {
+            Self::List(list) => names_size(list),
+            Self::Set(set) => set.size(),
+        }
+    }
+
+    pub(crate) fn as_set(&self) -> Option<&MemberSet> {
+        match self {
+            Self::List(_) => None,
+            Self::Set(set) => Some(set),
+        }
+    }
+
+    pub(crate) fn to_list(&self) -> Arc<[Name]> {
+        match self {
+            Self::List(list) => list.clone(),
+            Self::Set(set) => set.iter().cloned().collect(),
+        }
+    }
+}
+
+impl From<Vec<Name>> for Uids {
+    fn from(uids: Vec<Name>) -> Self {
+        Self::List(uids.into())
+    }
+}
+
+impl Archive for Uids {
+    type Archived = Archived<Vec<String>>;
+    type Resolver = VecResolver;
+
+    fn resolve(&self, resolver: VecResolver, out: Place<Self::Archived>) {
+        ArchivedVec::resolve_from_len(self.len(), resolver, out);
+    }
+}
+
+impl<S: Fallible<Error: Source> + Allocator + Writer + ?Sized> Serialize<S> for Uids {
+    fn serialize(&self, serializer: &mut S) -> Result<VecResolver, S::Error> {
+        AsTexts::serialize_with(&self.to_list(), serializer)
+    }
+}
+
+impl<D: Fallible + ?Sized> Deserialize<Uids, D> for ArchivedVec<rkyv::string::ArchivedString> {
+    fn deserialize(&self, _: &mut D) -> Result<Uids, D::Error> {
+        Ok(Uids::List(self.iter().map(|uid| uid.as_str().into()).collect()))
+    }
+}

@@ -1,0 +1,107 @@
+//! Sends that wait for their channel's window: they proceed, return to their sender, or are rejected.
+//!
+//! A rejection can be lost with its link. The sender then retransmits that send, and it would be stored after later
+//! ones (G6). So after rejecting, a channel admits nothing until a round trip has confirmed that the rejections arrived.
+
+use std::sync::Arc;
+
+use super::{Judge, SendGate};
+use crate::{
+    code::Code,
+    envelope::{Epoch, SendOutcome, SendTask, ShardRequest},
+    id::{ChannelId, ShardAddr, SlotId},
+    link,
+    map::Set,
+    shard::{
+        context::Context,
+        routing::{Requester, To},
+    },
+};
+
+/// Whether a send may proceed now; otherwise it has been queued.
+pub(super) fn admit(
+    ctx: &mut Context,
+    (task, epoch): (&Arc<SendTask>, Epoch),
+    channel_recipients: usize,
+) -> bool {
+    let is_dry_run = task.recipients.as_ref().is_some_and(Vec::is_empty);
+    let recipients = task.recipients.as_ref().map_or(channel_recipients, Vec::len);
+    if is_dry_run || ctx.flow.admit((task, epoch), recipients, ctx.now.mono_ms) {
+        return true;
+    }
+    ctx.vars.flow.sends_delayed += 1;
+    false
+}
+
+impl SendGate {
+    /// Lets the next waiting send proceed, if its channel has room. Permissions are checked again.
+    pub(crate) fn admit_next(&mut self, ctx: &mut Context, judge: &mut Judge<'_>) -> bool {
+        let Some((task, epoch)) = ctx.flow.next_admitted(ctx.now.mono_ms) else {
+            return false;
+        };
+        let channel = &task.message.channel;
+        let slot = channel.slot(ctx.settings.slot_count);
+        match judge.store.loaded_channel(channel).map(|channel| channel.gated_count()) {
+            Some(gated) if self.is_current(slot, task.from, epoch) => {
+                let verdict = judge.judge(ctx, &task);
+                self.pass(ctx, judge, (slot, task, epoch), (verdict, gated));
+            }
+            Some(_) | None => self.send_again(ctx, slot, &task, epoch),
+        }
+        true
+    }
+
+    /// Whether sends of this epoch have been neither retransmitted nor returned.
+    fn is_current(&self, slot: SlotId, from: ShardAddr, epoch: Epoch) -> bool {
+        let inflow = self.inflows.get(&(slot, from));
+        inflow.is_some_and(|inflow| inflow.epoch == epoch && !inflow.refuses(epoch))
+    }
+
+    /// Rejects the sends that cannot wait any longer.
+    pub(crate) fn shed(&mut self, ctx: &mut Context) {
+        let mut notified = Set::default();
+        for (task, epoch) in ctx.flow.shed(&ctx.settings, ctx.now.mono_ms) {
+            let (channel, from) = (&task.message.channel, task.from);
+            let slot = channel.slot(ctx.settings.slot_count);
+            if !self.is_current(slot, from, epoch) || !ctx.routing.is_up(from.node) {
+                self.send_again(ctx, slot, &task, epoch);
+                continue;
+            }
+            // An earlier release would report a definite rejection even if a previous transmission was stored.
+            let is_definite = ctx.routing.node_reads(from.node, link::FLOW_CONTROL);
+            let code = if is_definite { Code::RateLimit } else { Code::SystemError };
+            let outcome = SendOutcome::Done { message_id: task.message.id, seq: 0, code };
+            self.answer(ctx, slot, (&task, epoch), outcome);
+            ctx.vars.flow.rejected_by_channel += 1;
+            notified.insert((channel.clone(), from, epoch));
+        }
+        for (channel, from, epoch) in notified {
+            ctx.flow.await_confirmation(&channel);
+            // An empty lookup, which any shard of any release answers immediately.
+            let probe = ShardRequest::Absent { uids: Arc::default() };
+            ctx.ask(probe, To::Shard(from), Requester::Rejections { channel, from, epoch });
+        }
+    }
+
+    /// The round trip after rejections is over. If it failed, the sender must retransmit everything in order.
+    pub(crate) fn on_confirmation(
+        &mut self,
+        ctx: &mut Context,
+        (channel, from, epoch): (&ChannelId, ShardAddr, Epoch),
+        has_arrived: bool,
+    ) {
+        let inflow = self.inflows.get_mut(&(channel.slot(ctx.settings.slot_count), from));
+        if let Some(inflow) = inflow.filter(|inflow| !has_arrived && inflow.epoch == epoch) {
+            inflow.refused = Some(epoch);
+        }
+        ctx.flow.on_confirmed(channel);
+    }
+
+    /// This shard no longer leads the slot: its waiting sends go to the next leader.
+    pub(crate) fn return_waiting(&mut self, ctx: &mut Context, slot: SlotId) {
+        let slot_count = ctx.settings.slot_count;
+        for (task, epoch) in ctx.flow.resign(|channel| channel.slot(slot_count) == slot) {
+            self.send_again(ctx, slot, &task, epoch);
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! The ordered stream of parcels to one shard, with its credit window.
+//!
+//! A parcel is retained until the receiver has completed it, but occupies the window only until it is received: two
+//! shards whose deliveries wait for each other's pushes would otherwise deadlock. While the window is full, session
+//! control goes first and channels take turns. Retransmissions pass through the same queue and window.
+
+use std::collections::VecDeque;
+
+use super::{
+    member_cache::MemberCache,
+    parcels::{Kept, again},
+};
+use crate::{
+    envelope::{Content, Envelope, Epoch, Part, Receipt, SetVersion},
+    id::{ChannelId, ShardAddr},
+    link,
+    settings::Settings,
+    shard::{context::Context, flow::FairQueue},
+};
+
+/// Retransmission timeout. It doubles each time it expires, so that a slow link is not flooded.
+const TIMEOUT_MS: u64 = 3_000;
+const TIMEOUT_MS_MAX: u64 = 48_000;
+
+/// The credit window between two shards. The shards of a node share its bandwidth.
+pub(super) fn window_of(settings: &Settings) -> usize {
+    (settings.link_window / usize::from(settings.shard_count.clamp(1, 8))).max(1)
+}
+
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    to: ShardAddr,
+    pub(super) epoch: u32,
+    /// The number of the first parcel of this epoch, and of the first in `sent`.
+    begin: u64,
+    first: u64,
+    /// `None`: completed, rerouted, or never retransmitted.
+    sent: VecDeque<Option<Kept>>,
+    /// The sizes of the latest parcels, which have not been credited yet, and their sum.
+    in_flight: VecDeque<usize>,
+    in_flight_size: usize,
+    /// Not yet sent in this epoch.
+    control: VecDeque<Kept>,
+    messages: FairQueue<ChannelId, Kept>,
+    members: MemberCache,
+    /// Nothing is sent until the stream is restarted at this time.
+    pub(super) due_ms: Option<u64>,
+    progress_ms: u64,
+    timeout_ms: u64,
+}
+
+impl Outgoing {
+    pub(super) fn new(to: ShardAddr, begin: u64) -> Self {
+        Self {
+            to,
+            epoch: 0,
+            begin,
+            first: begin,
+            sent: VecDeque::new(),
+            in_flight: VecDeque::new(),
+            in_flight_size: 0,
+            control: VecDeque::new(),
+            messages: FairQueue::default(),
+            members: MemberCache::default(),
+            due_ms: None,
+            progress_ms: 0,
+            timeout_ms: TIMEOUT_MS,
+        }
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.control.is_empty() || !self.messages.is_empty()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.sent.is_empty() && !self.has_unsent()
+    }
+
+    fn is_local(&self, ctx: &Context) -> bool {
+        self.to.node == ctx.settings.node
+    }
+
+    fn has_credit(&self, ctx: &Context) -> bool {
+        self.due_ms.is_none() && self.in_flight_size < window_of(&ctx.settings)
+    }
+
+    fn next_number(&self) -> u64 {
+        self.first.wrapping_add(self.sent.len() as u64)
+    }
+
+    pub(super) fn push(&mut self, ctx: &mut Context, kept: Kept) {
+        if self.is_empty() {
+            self.progress_ms = ctx.now.mono_ms;
+        }
+        if self.has_credit(ctx) && !self.has_unsent() {
+            return self.send(ctx, kept);
+        }
+        ctx.vars.flow.credit_waits += u64::from(self.due_ms.is_none());
+        match kept.content.channel().cloned() {
+            Some(channel) => self.messages.push(channel, delayed(kept)),
+            None => self.control.push_back(kept),
+        }
+    }
+
+    fn requeue(&mut self, kept: Kept) {
+        match kept.content.channel().cloned() {
+            Some(channel) => self.messages.push_front(channel, delayed(kept)),
+            None => self.control.push_front(kept),
+        }
+    }
+
+    /// Sends what the window allows.
+    fn pump(&mut self, ctx: &mut Context) {
+        while self.has_credit(ctx)
+            && let Some(kept) = self.control.pop_front().or_else(|| self.messages.pop())
+        {
+            self.send(ctx, kept);
+        }
+    }
+
+    fn send(&mut self, ctx: &mut Context, kept: Kept) {
+        match self.encode(ctx, kept.content.clone()) {
+            Some(content) => self.transmit(ctx, content, Some(kept)),
+            None => self.requeue(kept),
+        }
+    }
+
+    /// The form in which the receiver gets a parcel. `None`: the member deltas it needs have filled the window.
+    fn encode(&mut self, ctx: &mut Context, content: Content) -> Option<Content> {
+        if self.is_local(ctx) {
+            return Some(content);
+        }
+        let is_current = |ctx: &Context| ctx.routing.node_reads(self.to.node, link::FLOW_CONTROL);
+        if let Content::Deliver { message, parts, except } = &content
+            && parts.iter().all(|part| part.uids.as_set().is_some())
+            && is_current(ctx)
+        {
+            let sets = parts.iter().map(|part| self.sync(ctx, &message.channel, part));
+            let sets = sets.collect::<Option<_>>()?;
+            Some(Content::DeliverCached { message: message.clone(), sets, except: *except })
+        } else if let Content::FindOnline { id, channel, part } = content {
+            let set = self.sync(ctx, &channel, &part)?;
+            Some(Content::FindOnlineCached { id, channel, set })
+        } else if let Content::BulkPush { message, conns } = &content
+            && !is_current(ctx)
+        {
+            Some(Content::Push { message: message.clone(), conns: conns.iter().copied().collect() })
+        } else {
+            Some(content)
+        }
+    }
+
+    /// Brings the receiver's copy of a member set up to date. May overdraw the window by that one set.
+    fn sync(&mut self, ctx: &mut Context, channel: &ChannelId, part: &Part) -> Option<SetVersion> {
+        let members = part.uids.as_set().filter(|_| self.has_credit(ctx))?;
+        let (deltas, set) = self.members.advance((channel, part.slot), members, ctx.now.mono_ms);
+        for delta in deltas {
+            self.transmit(ctx, Content::Members(Box::new(delta)), None);
+        }
+        Some(set)
+    }
+
+    fn transmit(&mut self, ctx: &mut Context, content: Content, kept: Option<Kept>) {
+        let epoch = Epoch { incarnation: ctx.incarnation, count: self.epoch };
+        let (begin, number) = (self.begin, self.next_number());
+        let receipt = Some(Receipt { from: ctx.me(), epoch, begin, number });
+        self.sent.push_back(kept);
+        if !self.is_local(ctx) {
+            let size = content.size();
+            self.in_flight.push_back(size);
+            self.in_flight_size += size;
+        }
+        let content = content.turned(ctx.now.clock_ms());
+        ctx.send_to(self.to, Envelope::Parcel { receipt, content });
+    }
+
+    /// Starts the next epoch: everything that is not completed is sent again, under new numbers.
+    pub(super) fn restart(&mut self, ctx: &mut Context) {
+        self.first = self.next_number();
+        self.begin = self.first;
+        self.epoch += 1;
+        for kept in std::mem::take(&mut self.sent).into_iter().rev().flatten() {
+            self.requeue(kept);
+        }
+        self.in_flight.clear();
+        self.in_flight_size = 0;
+        self.members = MemberCache::default();
+        (self.due_ms, self.progress_ms) = (None, ctx.now.mono_ms);
+        self.pump(ctx);
+    }
+
+    /// Restarts a stream on which the receiver has reported nothing for too long. Rings lose nothing.
+    pub(super) fn check_timeout(&mut self, ctx: &mut Context) {
+        let is_waiting = !self.is_empty() && self.due_ms.is_none() && !self.is_local(ctx);
+        if is_waiting && self.progress_ms + self.timeout_ms <= ctx.now.mono_ms {
+            self.timeout_ms = (2 * self.timeout_ms).min(TIMEOUT_MS_MAX);
+            self.restart(ctx);
+        }
+    }
+
+    /// The parcels up to this number have been received. Numbers of earlier epochs have no effect.
+    pub(super) fn on_credit(&mut self, ctx: &mut Context, number: u64) {
+        let after = self.next_number().wrapping_sub(number).wrapping_sub(1);
+        let credited =
+            usize::try_from(after).ok().and_then(|n| self.in_flight.len().checked_sub(n));
+        if let Some(count) = credited.filter(|count| *count > 0 || after == 0) {
+            self.in_flight_size -= self.in_flight.drain(..count).sum::<usize>();
+            (self.progress_ms, self.timeout_ms) = (ctx.now.mono_ms, TIMEOUT_MS);
+            self.pump(ctx);
+        }
+    }
+
+    /// Removes the completed parcels: all up to `number`, and the `later` ones.
+    pub(super) fn complete(&mut self, ctx: &mut Context, number: u64, later: &[u64]) -> Vec<Kept> {
+        let (first, len) = (self.first, self.sent.len());
+        let place =
+            |number: u64| usize::try_from(number.wrapping_sub(first)).ok().filter(|at| *at < len);
+        let mut completed = Vec::new();
+        for place in later.iter().filter_map(|number| place(*number)) {
+            completed.extend(self.sent.get_mut(place).and_then(Option::take));
+        }
+        if let Some(place) = place(number) {
+            completed.extend(self.sent.drain(..=place).flatten());
+            self.first = number.wrapping_add(1);
+        }
+        while self.sent.pop_front_if(|kept| kept.is_none()).is_some() {
+            self.first = self.first.wrapping_add(1);
+        }
+        if self.sent.is_empty() && self.sent.capacity() > 1_024 {
+            self.sent = VecDeque::new();
+        }
+        if !completed.is_empty() {
+            self.progress_ms = ctx.now.mono_ms;
+        }
+        // Completion implies receipt, and is the only credit that earlier releases give.
+        for number in later.iter().chain([&number]) {
+            self.on_credit(ctx, *number);
+        }
+        completed
+    }
+
+    /// Visits every retained parcel, those of one channel in order, and removes those for which `visit` is true.
+    pub(super) fn extract(&mut self, mut visit: impl FnMut(&mut Kept) -> bool) -> Vec<Kept> {
+        let sent = self.sent.iter_mut();
+        let mut removed: Vec<Kept> = sent.filter_map(|kept| kept.take_if(&mut visit)).collect();
+        let mut filter = |queue: &mut VecDeque<Kept>| {
+            let mut unsent = Vec::from(std::mem::take(queue));
+            removed.extend(unsent.extract_if(.., &mut visit));
+            *queue = unsent.into();
+        };
+        filter(&mut self.control);
+        self.messages.serve_all(filter);
+        removed
+    }
+
+    pub(super) fn members_size(&self) -> usize {
+        self.members.size()
+    }
+
+    pub(super) fn evict_members(&mut self, ctx: &mut Context, excess: usize) {
+        let channels = self.members.evict(excess, ctx.now.mono_ms);
+        // A stopped stream restarts with empty caches.
+        if !channels.is_empty() && self.due_ms.is_none() {
+            self.progress_ms = ctx.now.mono_ms;
+            self.transmit(ctx, Content::ForgetMembers { channels }, None);
+        }
+    }
+}
+
+/// A parcel that is sent late is not for sessions that have started in the meantime.
+fn delayed(mut kept: Kept) -> Kept {
+    if let Content::Deliver { except, .. } | Content::FanOut { except, .. } = &mut kept.content {
+        *except = again(*except, kept.kept_ms);
+    }
+    kept
+}

@@ -1,0 +1,160 @@
+//! The last hop of a large fan-out: messages for many connections of this shard are written in slices, and their
+//! channels take turns. Consecutive messages advance through the connections together, so that each connection gets
+//! them in one write even if their recipients differ.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use super::{Completions, Delivery};
+use crate::{
+    id::{ConnId, ShardAddr},
+    message::SharedMessage,
+    shard::{context::Context, flow::WRITE_BATCH, session::Sessions, task::Completion},
+};
+
+/// The work of one step: a RECV counts 1 plus 1 per KiB, and a socket write [`WRITE_COST`]. It stays well below a
+/// millisecond, because an unrelated send needs several steps.
+const STEP_COST: usize = 256;
+const WRITE_COST: usize = 4;
+/// A batch takes no further message once it costs this much per connection.
+const BATCH_COST_MAX: usize = 64;
+/// How far into a channel's queue a batch is gathered.
+const LOOKAHEAD: usize = 1_024;
+
+/// A message for connections of this shard.
+#[derive(Debug)]
+pub(super) struct Push {
+    message: SharedMessage,
+    /// Ascending.
+    conns: Arc<[ConnId]>,
+    written: usize,
+    /// Part of the batch at the front of its queue.
+    is_batched: bool,
+    completion: Completion,
+}
+
+impl Push {
+    fn remaining(&self) -> &[ConnId] {
+        self.conns.get(self.written..).unwrap_or_default()
+    }
+
+    fn cost(&self) -> usize {
+        1 + (self.message.payload.len() >> 10)
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.message.size() + size_of_val(&*self.conns)
+    }
+
+    /// The shard that retains it until it is written.
+    fn source(&self) -> Option<ShardAddr> {
+        if let Completion::Parcel(receipt) = self.completion { Some(receipt.from) } else { None }
+    }
+}
+
+impl Delivery {
+    /// Writes a message to a few connections, unless earlier ones of its channel are still queued (G6).
+    pub(crate) fn push(
+        &mut self,
+        ctx: &mut Context,
+        sessions: &mut Sessions,
+        (message, conns): (&SharedMessage, &[ConnId]),
+        completion: Completion,
+    ) {
+        if self.pushes.contains(&message.channel) {
+            self.queue_push(message.clone(), conns.into(), completion);
+        } else {
+            sessions.push(ctx, message, conns, conns.len());
+        }
+    }
+
+    pub(crate) fn queue_push(
+        &mut self,
+        message: SharedMessage,
+        mut conns: Arc<[ConnId]>,
+        completion: Completion,
+    ) {
+        if !conns.is_sorted() {
+            Arc::make_mut(&mut conns).sort_unstable();
+        }
+        self.completions.hold(completion);
+        let channel = message.channel.clone();
+        self.pushes
+            .push(channel, Push { message, conns, written: 0, is_batched: false, completion });
+    }
+
+    /// Writes the next slices of the channels whose turn it is.
+    pub(crate) fn write_slices(&mut self, ctx: &mut Context, sessions: &mut Sessions) {
+        let mut left = STEP_COST;
+        while left >= WRITE_COST + WRITE_BATCH
+            && let Some(cost) = self
+                .pushes
+                .serve(|queue| write_slice(ctx, (sessions, &mut self.completions), queue, left))
+        {
+            left = left.saturating_sub(cost);
+        }
+    }
+
+    /// The stored messages that were still queued for a connection.
+    pub(crate) fn unwritten(&self, conn: ConnId) -> impl Iterator<Item = &SharedMessage> {
+        let pushes = self.pushes.iter();
+        let pushes = pushes.filter(move |push| push.remaining().binary_search(&conn).is_ok());
+        pushes.map(|push| &push.message).filter(|message| message.is_stored())
+    }
+}
+
+/// Writes a channel's current batch to its next connections. Returns the cost.
+fn write_slice(
+    ctx: &mut Context,
+    (sessions, completions): (&mut Sessions, &mut Completions),
+    queue: &mut VecDeque<Push>,
+    allowance: usize,
+) -> usize {
+    let len = match queue.iter().take_while(|push| push.is_batched).count() {
+        0 => gather_batch(queue),
+        len => len,
+    };
+    let connection_cost = WRITE_COST + queue.range(..len).map(Push::cost).sum::<usize>();
+    let reach = (allowance / connection_cost).saturating_sub(1);
+    // All messages stop at the same connection, so none overtakes another anywhere.
+    let last = queue.range(..len).filter_map(|push| push.remaining().get(reach)).min();
+    let last = last.copied().unwrap_or(ConnId(u64::MAX));
+    let (mut cost, mut writes) = (0, 1);
+    for push in queue.range_mut(..len) {
+        let count = push.remaining().iter().take_while(|conn| **conn <= last).count();
+        let conns = push.remaining().get(..count).unwrap_or_default();
+        sessions.push(ctx, &push.message, conns, push.conns.len());
+        push.written += count;
+        cost += count * push.cost();
+        writes = writes.max(count);
+    }
+    if queue.range(..len).all(|push| push.remaining().is_empty()) {
+        for push in queue.drain(..len) {
+            completions.release(ctx, push.completion);
+        }
+    }
+    cost + writes * WRITE_COST
+}
+
+/// Moves the next pushes of the first one's source to the front, and returns their number.
+///
+/// Passing another source's push is no different from that source's link being slower: its message counts as
+/// undelivered, so a new presence owner sends it again before later ones. That does not hold for a push without a
+/// source, which therefore keeps its place.
+fn gather_batch(queue: &mut VecDeque<Push>) -> usize {
+    let source = queue.front().and_then(Push::source);
+    let (mut len, mut cost) = (0, 0);
+    for place in 0..queue.len().min(LOOKAHEAD) {
+        let other = queue.get(place).and_then(Push::source);
+        if len == WRITE_BATCH || cost >= BATCH_COST_MAX || other.is_some() != source.is_some() {
+            break;
+        }
+        if other == source
+            && let Some(push) = queue.remove(place)
+        {
+            cost += push.cost();
+            queue.insert(len, Push { is_batched: true, ..push });
+            len += 1;
+        }
+    }
+    len
+}

@@ -1,0 +1,369 @@
+//! Flow control and fan-out in a cluster: large groups, bursts and overload (G5, G6, G8, G9, G18).
+
+use std::collections::BTreeSet;
+
+use crate::nodes::{Client, Nodes};
+use jindou_core::{
+    budget::{Budget, Queue},
+    channel_info::{List, ListChange},
+    id::{ChannelId, ShardId},
+    notice::{WebhookEvent, tell},
+    request::{FlowVars, Reply, Request, Target},
+    settings::Settings,
+};
+
+/// Node 3 has no replicas. The readers of the group "g", which node 0 leads, are connected to it.
+const EDGE: usize = 3;
+const READERS: usize = 12;
+
+struct Group {
+    nodes: Nodes,
+    writer: Client,
+    readers: Vec<Client>,
+    sent: usize,
+}
+
+fn member(number: usize) -> String {
+    format!("{number:032}")
+}
+
+impl Group {
+    fn new(member_count: usize, change: impl Fn(&mut Settings)) -> Self {
+        let mut nodes = Nodes::with(&[1, 2, 1, 1], 3, 8, change);
+        nodes.lead(nodes.slot_of("g"), 0);
+        nodes.run();
+        let members: Vec<String> = (0..member_count).map(member).collect();
+        let members = members.iter().map(String::as_str);
+        nodes.group("g", &members.chain(["writer", "guest"]).collect::<Vec<_>>());
+        let readers = (0..READERS).map(|n| nodes.connect(EDGE, &member(n))).collect();
+        let writer = nodes.connect(2, "writer");
+        nodes.advance(2_000);
+        Self { nodes, writer, readers, sent: 0 }
+    }
+
+    fn send(&mut self, count: usize) {
+        for _ in 0..count {
+            self.sent += 1;
+            self.nodes.send(self.writer, "g", 2, &self.sent.to_string());
+        }
+    }
+
+    /// Passes time in turns, for situations in which the nodes never become idle.
+    fn spin(&mut self, ms: u64) {
+        for _ in 0..ms / 5 {
+            self.nodes.tick(5);
+            self.nodes.turn(usize::MAX);
+        }
+    }
+
+    fn change(&mut self, change: ListChange, uid: &str) {
+        let (channel, list, uids) = (ChannelId::new("g", 2), List::Members, vec![uid.into()]);
+        let request = Request::ChangeList { channel, list, change, uids };
+        let token = self.nodes.ask(0, Target::Id("g".into()), request);
+        self.spin(100);
+        assert_eq!(self.nodes.answer(token), Some(Reply::Done));
+    }
+
+    fn seqs(&mut self, client: Client) -> Vec<u64> {
+        self.nodes.listen(client).1.into_iter().map(|(_, seq)| seq).collect()
+    }
+
+    fn reasons(&mut self, client: Client) -> Vec<u64> {
+        self.nodes.listen(client).0.into_iter().map(|(_, reason, _)| reason).collect()
+    }
+
+    fn assert_delivered(&mut self, count: u64) {
+        for reader in self.readers.clone() {
+            assert_eq!(self.seqs(reader), (1..=count).collect::<Vec<u64>>());
+        }
+    }
+
+    fn stored(&self) -> Vec<String> {
+        self.nodes.stored(&ChannelId::new("g", 2))
+    }
+
+    fn flow(&mut self, node: usize) -> FlowVars {
+        let token = self.nodes.ask(node, Target::Shard(ShardId(0)), Request::Vars);
+        self.nodes.turn(0);
+        let Some(Reply::Vars(vars)) = self.nodes.answer(token) else { panic!("no metrics") };
+        vars.flow
+    }
+
+    fn assert_queues_empty(&mut self) {
+        self.nodes.advance(6_000);
+        for node in 0..=EDGE {
+            let flow = self.flow(node);
+            for queue in
+                [Queue::Sends, Queue::Admission, Queue::Delivery, Queue::Redelivery, Queue::Unacked]
+            {
+                assert_eq!(flow.usage.get(queue), 0, "{queue:?} on node {node}");
+            }
+            assert_eq!((flow.backlog_age_ms, flow.channels_throttled), (0, 0));
+        }
+    }
+
+    /// Bytes between nodes for one message, after a member has left.
+    fn bytes_per_message(&mut self) -> usize {
+        self.send(1);
+        self.nodes.advance(1_000);
+        self.change(ListChange::Remove, &member(100));
+        let before = self.nodes.link_bytes;
+        self.send(1);
+        self.nodes.advance(1_000);
+        self.assert_delivered(2);
+        self.nodes.link_bytes - before
+    }
+}
+
+#[test]
+fn traffic_between_nodes_does_not_depend_on_offline_members() {
+    for tells in [0, tell::OFFLINE] {
+        let bytes = |count| Group::new(count, |all| all.tells = tells).bytes_per_message();
+        let (small, large) = (bytes(300), bytes(3_000));
+        assert!(large <= small + small / 10 && large < 10_000, "{small} and {large} bytes");
+    }
+}
+
+#[test]
+fn a_burst_is_delivered_in_order_and_within_the_link_window() {
+    let mut group = Group::new(3_000, |all| all.link_window = 8 << 10);
+    group.send(200);
+    for _ in 0..10 {
+        // Each reset forces a retransmission, member sets included.
+        for _ in 0..8 {
+            let before = group.nodes.parcel_bytes;
+            group.spin(5);
+            let bytes = group.nodes.parcel_bytes - before;
+            assert!(bytes < 96 << 10, "{bytes} bytes in one round trip");
+        }
+        group.nodes.cut(0, 1);
+        group.nodes.heal(0, 1);
+    }
+    group.nodes.advance(1_000);
+    assert!(group.flow(0).credit_waits > 0);
+    assert_eq!(group.reasons(group.writer), [1; 200]);
+    group.assert_delivered(200);
+    group.assert_queues_empty();
+}
+
+#[test]
+fn g18_a_flooded_channel_rejects_only_its_own_senders() {
+    let mut group = Group::new(300, |all| all.channel_window_max = 8);
+    let (ann, bob) = (group.nodes.connect(2, "ann"), group.nodes.connect(EDGE, "bob"));
+    group.nodes.congested = Some(EDGE);
+    group.send(100);
+    group.spin(500);
+    group.nodes.send(ann, "bob", 1, "1");
+    group.spin(200);
+    assert_eq!((group.reasons(ann), group.seqs(bob)), (vec![1], vec![1]));
+    assert_eq!(group.reasons(group.writer), [1; 8]);
+    group.spin(1_500);
+    assert_eq!(group.reasons(group.writer), [22; 92]);
+    let flow = group.flow(0);
+    assert_eq!((flow.channels_throttled, flow.rejected_by_channel), (1, 92));
+    assert!(flow.backlog_age_ms > 2_000);
+
+    group.nodes.congested = None;
+    group.send(1);
+    group.nodes.advance(500);
+    assert_eq!(group.stored()[7..], ["8", "101"], "G5: rejected sends are not stored");
+    group.assert_delivered(9);
+    group.assert_queues_empty();
+}
+
+#[test]
+fn the_senders_of_a_throttled_channel_take_turns() {
+    let mut group = Group::new(300, |all| all.channel_window_max = 4);
+    let guest = group.nodes.connect(2, "guest");
+    group.send(100);
+    group.nodes.send(guest, "g", 2, "guest");
+    group.nodes.advance(500);
+    assert_eq!(group.stored().iter().position(|number| number == "guest"), Some(5));
+    group.assert_delivered(101);
+}
+
+#[test]
+fn g6_a_lost_rejection_does_not_reorder_sends() {
+    let mut group = Group::new(300, |all| all.channel_window_max = 1);
+    // Deliveries must not depend on the link that will stall.
+    group.nodes.lead_elsewhere(2);
+    group.nodes.advance(2_000);
+    group.nodes.congested = Some(EDGE);
+    group.send(2);
+    group.spin(1_500);
+    group.send(1);
+    group.spin(300);
+    group.nodes.stall(0, 2);
+    group.spin(400);
+    assert_eq!(group.flow(0).rejected_by_channel, 1);
+    group.nodes.congested = None;
+    group.spin(200);
+    group.nodes.heal_all();
+    group.nodes.advance(1_000);
+    assert_eq!(group.stored(), ["1", "2", "3"]);
+}
+
+#[test]
+fn g5_a_retransmitted_send_is_never_reported_as_rejected() {
+    let mut group = Group::new(300, |all| all.channel_window_max = 1);
+    group.nodes.congested = Some(EDGE);
+    group.nodes.hold_commits = true;
+    group.send(1);
+    group.spin(50);
+    group.nodes.stall(0, 2);
+    group.nodes.release_commits();
+    group.spin(50);
+    group.nodes.heal_all();
+    group.spin(2_500);
+    assert_eq!(group.stored(), ["1"]);
+    assert_eq!(group.reasons(group.writer), [15]);
+}
+
+#[test]
+fn g8_g9_queued_messages_keep_their_membership_through_failover() {
+    let mut group = Group::new(300, |_| {});
+    let (leaver, joiner) = (group.readers.remove(0), group.nodes.connect(EDGE, "joiner"));
+    group.nodes.congested = Some(EDGE);
+    for (change, uid) in [(ListChange::Remove, &*member(0)), (ListChange::Add, "joiner")] {
+        group.send(2);
+        group.spin(50);
+        group.change(change, uid);
+    }
+    group.nodes.stall(0, EDGE);
+    group.send(2);
+    group.spin(50);
+    group.nodes.kill(0);
+    group.nodes.lead_elsewhere(0);
+    group.nodes.congested = None;
+    group.send(1);
+    group.nodes.advance(3_000);
+    assert_eq!((group.seqs(leaver), group.seqs(joiner)), (vec![1, 2], vec![5, 6, 7]));
+    group.assert_delivered(7);
+}
+
+#[test]
+fn g8_sessions_are_closed_if_a_new_leader_cannot_redeliver_everything() {
+    let mut group = Group::new(300, |all| all.budget = Budget(256 << 10));
+    group.nodes.lead(group.nodes.slot_of(&member(0)), 1);
+    group.nodes.advance(2_000);
+    group.nodes.elect_nobody(group.nodes.slot_of(&member(0)));
+    for _ in 0..200 {
+        group.send(1);
+        group.nodes.run();
+    }
+    group.nodes.kill(0);
+    group.nodes.lead_elsewhere(0);
+    group.nodes.advance(500);
+    assert!(group.nodes.closed.contains(&group.readers[0]));
+}
+
+#[test]
+fn evicted_member_sets_are_sent_again() {
+    let mut group = Group::new(300, |_| {});
+    group.send(1);
+    group.nodes.advance(500);
+    assert!(group.flow(0).usage.get(Queue::Membership) > 0);
+    group.nodes.tick(11 * 60_000);
+    group.nodes.advance(500);
+    assert_eq!(group.flow(0).usage.get(Queue::Membership), 0);
+    group.writer = group.nodes.connect(2, "writer");
+    let readers: Vec<Client> = (0..READERS).map(|n| group.nodes.connect(1, &member(n))).collect();
+    group.send(1);
+    group.nodes.advance(500);
+    assert!(readers.into_iter().all(|reader| group.seqs(reader) == [2]));
+}
+
+#[test]
+fn a_node_of_an_earlier_release_gets_member_lists() {
+    let mut group = Group::new(300, |_| {});
+    group.nodes.first_release.insert(1);
+    group.nodes.set(1, |all| all.inline_members_max = usize::MAX);
+    let reader = group.nodes.connect(1, &member(READERS));
+    group.nodes.lead(group.nodes.slot_of(&member(READERS)), 1);
+    group.readers = vec![reader, group.nodes.connect(1, "guest")];
+    group.nodes.lead(group.nodes.slot_of("guest"), 0);
+    group.nodes.advance(2_000);
+    group.send(20);
+    group.nodes.advance(1_000);
+    group.assert_delivered(20);
+}
+
+#[test]
+fn msg_offline_names_exactly_the_members_without_a_master_session() {
+    let mut group = Group::new(300, |all| all.tells = tell::OFFLINE);
+    group.nodes.set(EDGE, |all| (all.jwt_on, all.token_auth) = (true, true));
+    let log_in = |group: &mut Group, number| {
+        let client = group.nodes.begin_to_show(EDGE, (&member(number), "d"), "eyJh.eyJi.c");
+        group.nodes.advance(100);
+        client
+    };
+    let offline = |group: &mut Group| -> BTreeSet<String> {
+        let uids = group.nodes.told.drain(..).flat_map(|dispatch| match dispatch.what {
+            WebhookEvent::Offline { uids, .. } => uids,
+            _ => Vec::new(),
+        });
+        uids.map(|uid| uid.to_string()).collect()
+    };
+    let masters: Vec<Client> = (0..10).map(|number| log_in(&mut group, number)).collect();
+    group.change(ListChange::Remove, "guest");
+    group.send(1);
+    group.nodes.advance(500);
+    assert_eq!(offline(&mut group), (10..300).map(member).collect());
+
+    assert_eq!(group.seqs(masters[0]), [1]);
+    log_in(&mut group, 10);
+    group.change(ListChange::Add, &member(300));
+    group.nodes.congested = Some(EDGE);
+    group.send(1);
+    group.spin(200);
+    assert_eq!(offline(&mut group), (11..=300).map(member).collect());
+
+    // The message is still queued for this session.
+    group.nodes.hang_up(masters[0]);
+    group.spin(200);
+    assert_eq!(offline(&mut group), [member(0)].into());
+}
+
+#[test]
+fn g18_a_connection_beyond_its_share_is_paused_and_loses_nothing() {
+    for closes in [false, true] {
+        let mut group = Group::new(300, |all| all.connection_window_max = 10);
+        group.nodes.hold_commits = true;
+        group.send(50);
+        group.nodes.run();
+        assert_eq!(group.nodes.paused, [group.writer].into());
+        assert!(group.flow(2).usage.get(Queue::Sends) < 11 * 170);
+        if closes {
+            group.nodes.hang_up(group.writer);
+        }
+        group.nodes.release_commits();
+        group.nodes.advance(500);
+        assert!(closes || group.nodes.paused.is_empty());
+        assert_eq!(group.stored(), (1..=50).map(|n| n.to_string()).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn g18_unacknowledged_recvs_are_retransmitted_in_slices() {
+    let mut group = Group::new(300, |_| {});
+    group.send(300);
+    group.nodes.advance(500);
+    let first = group.nodes.client_bytes;
+    group.nodes.tick(90_000);
+    for reader in group.readers.clone() {
+        group.nodes.say(reader, &serde_json::json!({"method": "ping", "id": "p"}));
+    }
+    group.nodes.run();
+    group.nodes.tick(29_000);
+    for reader in group.readers.clone() {
+        group.nodes.say(reader, &serde_json::json!({"method": "ping", "id": "p"}));
+    }
+    group.nodes.run();
+    group.nodes.tick(1_000);
+    group.nodes.turn(usize::MAX);
+    assert!(group.nodes.client_bytes - first < first / 5);
+    group.nodes.run();
+    for reader in group.readers.clone() {
+        assert_eq!(group.seqs(reader), (1..=300).chain(1..=300).collect::<Vec<u64>>());
+    }
+}
