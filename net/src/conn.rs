@@ -2,13 +2,21 @@
 //!
 //! An idle connection holds no buffer. On io_uring it has no task either; on epoll its reader waits.
 
-use std::{cell::Cell, future::poll_fn, io::ErrorKind, mem, task::Poll};
+use std::{
+    cell::Cell,
+    future::poll_fn,
+    io::ErrorKind,
+    mem,
+    pin::pin,
+    task::{Context, Poll, ready},
+};
 
 use jindou_core::{effect::Event, id::ConnId};
 
 use crate::{
     conns::{Phase, Send, Sent, Taken},
     handle::Handle,
+    read_quota::Ticket,
     readiness::Ready,
     rt::{self, ReadHalf, WriteHalf, is_passing},
     sys,
@@ -16,6 +24,8 @@ use crate::{
 
 /// Reads of one connection per turn.
 const READ_COUNT_MAX: u32 = 4;
+/// On io_uring reads start before their sizes are known. One that follows a full buffer counts as this many.
+const FULL_READ_COST: usize = 4;
 /// Parts of handshakes in one turn, of all connections. A signature of RSA takes most of a
 /// millisecond.
 const HANDSHAKE_COUNT_MAX: u32 = 8;
@@ -57,13 +67,15 @@ pub(crate) struct Reader {
     handle: Handle,
     conn: ConnId,
     half: ReadHalf,
+    /// Whether the previous read filled its buffer.
+    was_full: bool,
 }
 
 impl Reader {
     /// A connection has been opened.
     pub(crate) fn start(handle: Handle, conn: ConnId, half: ReadHalf) {
         let Some(readiness) = &handle.0.readiness else {
-            let mut reader = Self { handle, conn, half };
+            let mut reader = Self { handle, conn, half, was_full: false };
             return rt::spawn(async move {
                 let end = reader.read_shared().await;
                 reader.end(&end);
@@ -77,7 +89,7 @@ impl Reader {
 
     /// On io_uring: reads until nothing is left, then leaves the connection to [`crate::readiness`] again.
     pub(crate) fn resume(handle: Handle, conn: ConnId, half: ReadHalf, mut ready: Ready) {
-        let mut reader = Self { handle, conn, half };
+        let mut reader = Self { handle, conn, half, was_full: false };
         rt::spawn(async move {
             loop {
                 if let Some(end) = reader.read_pooled(ready).await {
@@ -109,6 +121,7 @@ impl Reader {
             // There are bytes, so this comes back with the next submission.
             self.half.read(buffer).await
         };
+        self.was_full = buffer.len() == buffer.capacity();
         let is_drained = match &result {
             Ok(size) => *size < buffer.capacity() && ready != Ready::InPieces,
             Err(error) => error.kind() == ErrorKind::WouldBlock,
@@ -127,9 +140,19 @@ impl Reader {
     async fn read_shared(&mut self) -> End {
         let (mut turn, mut count) = (0, 0);
         loop {
-            self.wait_for_room().await;
+            self.wait_for_handshake_slot().await;
             let Some(buffer) = &self.handle.0.shared_buffer else { return End::Broken };
-            let result = self.half.read_shared(buffer).await;
+            let result = {
+                let (mut read, mut ticket) =
+                    (pin!(self.half.read_shared(buffer)), Ticket::default());
+                // Checked at every wake-up: the socket is read only while `read` is polled.
+                poll_fn(|context| {
+                    ready!(self.handle.poll_may_read(self.conn, &mut ticket, context));
+                    read.as_mut().poll(context)
+                })
+                .await
+            };
+            self.handle.0.read_quota.charge(1);
             let size = *result.as_ref().unwrap_or(&0);
             let end = buffer.with(size, |bytes| self.take_read(&result, bytes));
             if let Some(end) = end {
@@ -139,7 +162,7 @@ impl Reader {
             let turn_now = self.handle.0.gate.turn();
             count = if turn == turn_now { count + 1 } else { 1 };
             turn = turn_now;
-            if count >= READ_COUNT_MAX || !self.has_room() {
+            if count >= READ_COUNT_MAX || !self.handle.has_room() {
                 self.handle.pause().await;
             }
         }
@@ -147,9 +170,12 @@ impl Reader {
 
     /// A buffer to read into, once there is one and the next step has room.
     async fn lend(&self) -> Vec<u8> {
+        self.wait_for_handshake_slot().await;
+        let mut ticket = Ticket::default();
+        poll_fn(|context| self.handle.poll_may_read(self.conn, &mut ticket, context)).await;
+        self.handle.0.read_quota.charge(if self.was_full { FULL_READ_COST } else { 1 });
         let mut has_waited = false;
         loop {
-            self.wait_for_room().await;
             let pool = &self.handle.0.pool;
             if let Some(buffer) = pool.borrow_mut().try_lend() {
                 return buffer;
@@ -168,19 +194,9 @@ impl Reader {
         }
     }
 
-    fn has_room(&self) -> bool {
+    /// Delays a TLS handshake step while this turn has had enough of them: each may cost a signature.
+    async fn wait_for_handshake_slot(&self) {
         let shared = &self.handle.0;
-        !shared.gate.is_shut()
-            && shared.inbox.borrow().bytes.len() <= shared.settings.inbox_size_max
-    }
-
-    /// Waits while the next step has enough to do already; and, before a part of a handshake, while
-    /// this turn has seen enough of them: each may cost a signature.
-    async fn wait_for_room(&self) {
-        let shared = &self.handle.0;
-        while !self.has_room() {
-            shared.gate.pass(shared.gate.turn()).await;
-        }
         if shared.has_tls.get() {
             while shared.conns.borrow().is_handshaking(self.conn) && !self.handle.may_shake_hands()
             {
@@ -201,6 +217,21 @@ impl Reader {
 }
 
 impl Handle {
+    fn has_room(&self) -> bool {
+        !self.0.gate.is_shut()
+            && self.0.inbox.borrow().bytes.len() <= self.0.settings.inbox_size_max
+    }
+
+    /// Ready when the connection is not paused and the next step has room for another read.
+    fn poll_may_read(&self, conn: ConnId, ticket: &mut Ticket, context: &Context<'_>) -> Poll<()> {
+        ready!(self.0.conns.borrow_mut().poll_resumed(conn, context));
+        let poll = self.0.read_quota.poll(ticket, self.has_room(), context);
+        if poll.is_pending() {
+            self.0.notify.notify();
+        }
+        poll
+    }
+
     /// Nothing more is read of a connection.
     fn read_ended(&self, conn: ConnId, end: &End) {
         let now_ms = self.now().mono_ms;

@@ -12,12 +12,18 @@
 //! read and no send is under way.
 
 mod named;
+mod pause;
+mod pressure;
 mod tls;
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, task::Waker};
 
-use jindou_core::id::{ConnId, ShardId};
+use jindou_core::{
+    id::{ConnId, ShardId},
+    map::Map,
+};
 
+use self::pressure::Watchlist;
 pub(crate) use self::tls::{Taken, Tls};
 use crate::{
     admission::Permit,
@@ -31,6 +37,8 @@ use crate::{
 const PLACE_COUNT_MAX: usize = 1 << 22;
 /// Generations that a [`ConnId`] can name.
 const GENERATION_COUNT: u32 = 1 << 20;
+/// Overdue connections shut down per turn.
+const SWEEP_COUNT_MAX: u64 = 256;
 /// Buffers kept for reuse, and the largest one that is kept.
 const POOL_COUNT_MAX: usize = 1024;
 const POOL_SIZE_MAX: usize = 8 << 10;
@@ -122,6 +130,9 @@ pub(crate) struct Conns {
     handshakes: VecDeque<(u64, ConnId)>,
     /// Handshakes under way.
     handshake_count: usize,
+    /// Paused connections, with the reader if it is waiting.
+    paused: Map<ConnId, Option<Waker>>,
+    watchlist: Watchlist,
     pool: Vec<Vec<u8>>,
     output_size: usize,
     open_count: usize,
@@ -139,6 +150,8 @@ impl Conns {
             closing: VecDeque::new(),
             handshakes: VecDeque::new(),
             handshake_count: 0,
+            paused: Map::default(),
+            watchlist: Watchlist::default(),
             pool: Vec::new(),
             output_size: 0,
             open_count: 0,
@@ -227,32 +240,26 @@ impl Conns {
 
     /// Adds to the output of a connection.
     pub(crate) fn write(&mut self, id: ConnId, bytes: &[u8]) -> Written {
-        let settings = &self.settings;
-        let is_total_over = self.output_size + bytes.len() > settings.output_total_size_max;
         let written = match find(&mut self.places, self.shard, id) {
             None => Written::Gone,
             Some(conn) if !conn.is_writable => Written::Gone,
+            Some(conn) if !conn.accepts(bytes.len(), self.output_size, &self.settings) => {
+                Written::TooSlow
+            }
             Some(conn) => {
-                let size = conn.sending_size + conn.output.len() + bytes.len();
-                if size > settings.output_size_max
-                    || (is_total_over && size > settings.output_fair_size)
+                if conn.output.capacity() == 0
+                    && let Some(buffer) = self.pool.pop()
                 {
-                    Written::TooSlow
-                } else {
-                    if conn.output.capacity() == 0
-                        && let Some(buffer) = self.pool.pop()
-                    {
-                        conn.output = buffer;
-                    }
-                    conn.output.extend_from_slice(bytes);
-                    self.output_size += bytes.len();
-                    self.counters.output_size.set(self.output_size as u64);
-                    if !conn.dirty {
-                        conn.dirty = true;
-                        self.dirty.push(id);
-                    }
-                    Written::Queued
+                    conn.output = buffer;
                 }
+                conn.output.extend_from_slice(bytes);
+                self.output_size += bytes.len();
+                self.counters.output_size.set(self.output_size as u64);
+                if !conn.dirty {
+                    conn.dirty = true;
+                    self.dirty.push(id);
+                }
+                Written::Queued
             }
         };
         if written == Written::TooSlow {
@@ -276,6 +283,7 @@ impl Conns {
         {
             conn.phase = Phase::Closing;
             self.closing.push_back((deadline_ms, id));
+            self.resume(id);
             self.mark(id);
             self.uncount(id);
         }
@@ -292,6 +300,7 @@ impl Conns {
         let output = std::mem::take(&mut conn.output);
         self.count_output(self.output_size - output.len());
         self.recycle(output);
+        self.resume(id);
         self.mark(id);
         self.uncount(id);
     }
@@ -402,7 +411,12 @@ impl Conns {
     /// When [`Conns::sweep`] must be called next.
     pub(crate) fn deadline(&self) -> Option<u64> {
         let fronts = [self.closing.front(), self.handshakes.front()];
-        fronts.into_iter().flatten().map(|&(deadline, _)| deadline).min()
+        fronts
+            .into_iter()
+            .flatten()
+            .map(|&(deadline, _)| deadline)
+            .chain(self.eviction_deadline())
+            .min()
     }
 
     /// Cuts off what has been closing, or shaking hands, for too long. Returns how many were closing.
@@ -413,7 +427,7 @@ impl Conns {
             self.end_handshake(id);
         }
         while let Some(&(deadline, id)) = self.closing.front() {
-            if deadline > now_ms {
+            if deadline > now_ms || count == SWEEP_COUNT_MAX {
                 break;
             }
             self.closing.pop_front();

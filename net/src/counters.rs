@@ -35,6 +35,44 @@ impl Counter {
     }
 }
 
+/// A histogram of turn durations, with one writer.
+#[derive(Debug, Default)]
+pub struct TurnDurations {
+    /// One per bound, and one for longer turns. Not cumulative.
+    buckets: [Counter; Self::BOUNDS_US.len() + 1],
+    sum_us: Counter,
+}
+
+impl TurnDurations {
+    /// Inclusive upper bounds of the buckets, in microseconds.
+    pub const BOUNDS_US: [u64; 8] = [100, 1_000, 5_000, 10_000, 20_000, 50_000, 200_000, 1_000_000];
+
+    pub(crate) fn record(&self, us: u64) {
+        let index = Self::BOUNDS_US.iter().take_while(|bound| us > **bound).count();
+        if let Some(bucket) = self.buckets.get(index) {
+            bucket.add(1);
+        }
+        self.sum_us.add(us);
+    }
+
+    /// Each bound in microseconds, with the number of turns that took at most that long.
+    pub fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> {
+        Self::BOUNDS_US.into_iter().zip(&self.buckets).scan(0, |count, (bound, bucket)| {
+            *count += bucket.get();
+            Some((bound, *count))
+        })
+    }
+
+    /// All turns. Read it after [`Self::cumulative`], so that it is not below a bucket.
+    pub fn count(&self) -> u64 {
+        self.buckets.iter().map(Counter::get).sum()
+    }
+
+    pub fn sum_us(&self) -> u64 {
+        self.sum_us.get()
+    }
+}
+
 /// Counters of one shard, since the start; those called gauges stand for now.
 #[derive(Debug, Default)]
 pub struct Counters {
@@ -68,6 +106,8 @@ pub struct Counters {
     pub output_size: Counter,
     /// Turns of the driver.
     pub turns: Counter,
+    /// Durations of the turns that stepped the machine: the step, its effects and the flush.
+    pub turn_durations: TurnDurations,
     /// Steps of the machine.
     pub steps: Counter,
     /// Times that the shard was parked and another thread woke it.
@@ -92,6 +132,8 @@ pub struct Counters {
     pub link_bytes_in: Counter,
     /// Bytes sent on links.
     pub link_bytes_out: Counter,
+    /// Gauge: bytes that wait on links.
+    pub link_output_size: Counter,
     /// Frames read from links, of any kind.
     pub link_frames_in: Counter,
     /// Frames queued for links, of any kind.

@@ -147,6 +147,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         parking.announce();
         let is_more = self.take_in()
             || is_due
+            || (self.handle.0.read_quota.has_waiters() && !self.handle.0.gate.is_shut())
             || self.stepped.more
             || !self.handle.0.inbox.borrow().is_empty()
             || self.stop.is_draining() != self.drain.is_some();
@@ -192,7 +193,11 @@ impl<M: Machine, E: Executor> Driver<M, E> {
     fn turn(&mut self, now: Now) {
         let shared = Rc::clone(&self.handle.0);
         shared.counters.turns.add(1);
-        shared.gate.next(self.mesh.is_over_bound());
+        let is_shut = self.mesh.is_over_bound();
+        if !is_shut {
+            shared.read_quota.refill();
+        }
+        shared.gate.next(is_shut);
         if now.mono_ms >= self.look_at_ms {
             self.look_at_ms = now.mono_ms + LOOK_MS;
             shared.waker.0.parking.add_news();
@@ -202,12 +207,17 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         }
         let late = shared.conns.borrow_mut().sweep(now.mono_ms);
         shared.counters.closed_late.add(late);
+        for conn in shared.conns.borrow_mut().evict_stalled(now.mono_ms) {
+            self.handle.push(Event::Closed { conn });
+        }
 
         let is_due = self.stepped.wake_at_ms.is_some_and(|deadline| deadline <= now.mono_ms);
-        if self.stepped.more || is_due || !shared.inbox.borrow().is_empty() {
+        let must_step = self.stepped.more || is_due || !shared.inbox.borrow().is_empty();
+        if must_step {
             std::mem::swap(&mut self.inbox, &mut *shared.inbox.borrow_mut());
             shared.counters.steps.add(1);
             fit(&mut self.inbox.events);
+            self.inbox.is_output_congested = shared.conns.borrow().is_congested();
             self.stepped = self.machine.step(now, &mut self.inbox, &mut self.outbox);
             self.inbox.clear();
             shrink(&mut self.inbox.bytes);
@@ -215,6 +225,9 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         }
         self.publish();
         self.yielder.send_count += self.handle.flush();
+        if must_step {
+            shared.counters.turn_durations.record(self.handle.now().mono_us - now.mono_us);
+        }
     }
 
     fn perform(&mut self, now: Now) {
@@ -234,6 +247,12 @@ impl<M: Machine, E: Executor> Driver<M, E> {
                 Effect::Close { conn } => {
                     self.handle.0.conns.borrow_mut().close(conn, now.mono_ms);
                 }
+                Effect::Reading { conn, is_paused: true } => {
+                    self.handle.0.conns.borrow_mut().pause(conn);
+                }
+                Effect::Reading { conn, is_paused: false } => {
+                    self.handle.0.conns.borrow_mut().resume(conn);
+                }
                 Effect::Named { conn, client } => {
                     if !self.handle.0.conns.borrow_mut().name(conn, client) {
                         self.handle.push(Event::Closed { conn });
@@ -246,7 +265,6 @@ impl<M: Machine, E: Executor> Driver<M, E> {
                 }
                 Effect::Reply { token, reply } => self.handle.answer(token, reply),
                 Effect::Forward { .. }
-                | Effect::Reading { .. }
                 | Effect::LeaderKnown { .. }
                 | Effect::ClusterKey { .. }
                 | Effect::Propose { .. }
@@ -338,6 +356,8 @@ impl<M: Machine, E: Executor> Driver<M, E> {
     async fn end(&mut self) {
         let shared = &self.handle.0;
         let begin_ms = self.handle.now().mono_ms;
+        // No turn follows, and readers still have to find the end of their streams.
+        shared.read_quota.lift();
         let ids = shared.conns.borrow().ids();
         for &id in &ids {
             shared.conns.borrow_mut().close(id, begin_ms);

@@ -34,6 +34,7 @@ mod period;
 mod pin;
 mod pool;
 mod probe;
+mod read_quota;
 mod readiness;
 mod ring;
 mod rt;
@@ -47,7 +48,7 @@ mod wake;
 pub use crate::{
     admission::{Admission, Descriptors, PerAddress},
     client_tls::ClientTls,
-    counters::{Counter, Counters},
+    counters::{Counter, Counters, TurnDurations},
     driver::{Driver, Machine},
     handle::{Clock, Handle, Hold},
     homes::Homes,

@@ -29,6 +29,8 @@ const BIND_PATIENCE: Duration = Duration::from_secs(2);
 const BIND_PAUSE: Duration = Duration::from_millis(20);
 /// Connections that may wait to be accepted, per socket.
 const BACKLOG: i32 = 4096;
+/// Unsent bytes that the kernel holds for a client. The rest waits in the shard, where it counts against the budget.
+const UNSENT_SIZE_MAX: usize = 128 << 10;
 /// Accepts after which the driver gets a turn.
 const BATCH_COUNT: u32 = 64;
 /// How long accepting rests when there are no descriptors or no memory.
@@ -128,6 +130,15 @@ pub(crate) fn listen(
     Ok(())
 }
 
+fn listen_for_clients(
+    handle: &Handle,
+    listener: TcpListener,
+    accept: impl Accept,
+) -> io::Result<()> {
+    sys::limit_unsent(&listener, UNSENT_SIZE_MAX);
+    listen(handle, listener, accept)
+}
+
 /// Accepts on a socket, in tasks of their own.
 pub(crate) fn listen_until_stopped(
     handle: &Handle,
@@ -196,7 +207,7 @@ impl Handle {
         port: Port,
         admission: Admission,
     ) -> io::Result<()> {
-        listen(self, listener, Clients { port, admission, tls: None })
+        listen_for_clients(self, listener, Clients { port, admission, tls: None })
     }
 
     /// Serves clients of plain TCP in the same way, each on the shard that `homes` finds for it. All shards have to call it.
@@ -207,7 +218,7 @@ impl Handle {
         homes: Homes,
     ) -> io::Result<()> {
         homes.open(self, Self::serve_at_home);
-        listen(self, listener, HomeClients { admission, homes })
+        listen_for_clients(self, listener, HomeClients { admission, homes })
     }
 
     /// Serves clients that speak TLS, in the same way. The machine hears of a connection when its
@@ -220,7 +231,7 @@ impl Handle {
         tls: ClientTls,
     ) -> io::Result<()> {
         self.0.has_tls.set(true);
-        listen(self, listener, Clients { port, admission, tls: Some(tls) })
+        listen_for_clients(self, listener, Clients { port, admission, tls: Some(tls) })
     }
 }
 

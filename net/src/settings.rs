@@ -1,15 +1,18 @@
 //! Bounds and times of a shard's I/O. Immutable for a process.
 
+use jindou_core::budget::{Budget, Queue};
+
 use crate::{mesh::MeshSettings, ring::Ring};
 
 /// Sizes in bytes, times in milliseconds. The defaults are safe for 2 cores and 4 GB.
 #[derive(Clone, Copy, Debug)]
 pub struct NetSettings {
+    /// The shard's memory budget, for client output and link output.
+    pub budget: Budget,
     /// Output that may wait for one connection; with more it is closed (a slow reader costs only
     /// itself).
     pub output_size_max: usize,
-    /// Output that may wait for all connections of a shard. Above it, connections that hold more
-    /// than [`NetSettings::output_fair_size`] are closed as they are written to.
+    /// Output that may wait for all connections of a shard. The budget may lower it.
     pub output_total_size_max: usize,
     /// What a connection may hold even when the shard's total is used up.
     pub output_fair_size: usize,
@@ -38,13 +41,21 @@ pub struct NetSettings {
     pub mesh: MeshSettings,
 }
 
+impl NetSettings {
+    /// The effective limit for the output of all connections of a shard.
+    pub fn client_output_limit(&self) -> usize {
+        self.output_total_size_max.min(self.budget.limit(Queue::ClientOutput))
+    }
+}
+
 impl Default for NetSettings {
     fn default() -> Self {
         Self {
+            budget: Budget::default(),
             output_size_max: 4 << 20,
             output_total_size_max: 256 << 20,
             output_fair_size: 64 << 10,
-            inbox_size_max: 4 << 20,
+            inbox_size_max: 512 << 10,
             accept_count: 16,
             close_ms: 3_000,
             stall_ms: 30_000,

@@ -63,6 +63,23 @@ pub(crate) fn end_stalled(socket: &impl AsRawFd, ms: u32) {
     set_option(socket, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, ms);
 }
 
+/// Limits the bytes that the kernel holds beyond those in flight. Accepted sockets inherit it from their listener.
+pub(crate) fn limit_unsent(socket: &impl AsRawFd, size: usize) {
+    set_option(socket, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, size);
+}
+
+/// The bytes that the peer has acknowledged on this connection; 0 if the kernel does not report them.
+pub(crate) fn acked_size(socket: &impl AsRawFd) -> u64 {
+    // The first 128 bytes of `struct tcp_info`, which end with `tcpi_bytes_acked`.
+    let mut info = [0_u64; 16];
+    let mut size: libc::socklen_t = 128;
+    let (fd, out) = (socket.as_raw_fd(), info.as_mut_ptr().cast());
+    // SAFETY: the kernel writes at most `size` bytes to a local of that size.
+    unsafe { libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, out, &raw mut size) };
+    let [.., acked_size] = info;
+    acked_size
+}
+
 /// Has a socket count as readable when it holds so many bytes, or its end.
 pub(crate) fn wake_at(socket: &impl AsRawFd, size: usize) {
     set_option(socket, libc::SOL_SOCKET, libc::SO_RCVLOWAT, size);

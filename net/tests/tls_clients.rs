@@ -404,3 +404,21 @@ fn certificates_of_version_1_and_keys_on_p521_are_served() {
     let error = ClientTls::new(pem("a.crt", chain), pem("a.key", &other)).unwrap_err().to_string();
     assert!(error.contains("openssl req -x509"), "{error}");
 }
+
+#[test]
+fn paused_connection_is_read_only_after_resume() {
+    let pair = pair("localhost");
+    for driver in drivers() {
+        let node = plan(driver, &pair).start(|_| common::pausing());
+        let mut paused = client(&node, pair.cert.der(), &TLS13);
+        let mut control = client(&node, pair.cert.der(), &TLS13);
+        check_echo(&mut paused, b"pause");
+        paused.write_all(b"unread").unwrap();
+        (0..3).for_each(|_| check_echo(&mut control, b"."));
+        assert_eq!(node.sum(|counters| counters.writes.get()), 4);
+        check_echo(&mut control, b"resume");
+        let mut echoed = [0; 6];
+        paused.read_exact(&mut echoed).unwrap();
+        assert_eq!(&echoed, b"unread");
+    }
+}

@@ -213,6 +213,11 @@ impl Wire {
         self.size.get()
     }
 
+    fn set_size(&self, size: usize) {
+        let total = &self.flusher.0.handle.counters().link_output_size;
+        total.set(total.get() + size as u64 - self.size.replace(size) as u64);
+    }
+
     /// When bytes came last.
     pub(crate) fn heard_ms(&self) -> u64 {
         self.heard_ms.get()
@@ -233,6 +238,7 @@ impl Wire {
         if !self.is_cut.replace(true) {
             self.fuse.blow();
             *self.output.borrow_mut() = Output::default();
+            self.set_size(0);
         }
     }
 
@@ -263,7 +269,7 @@ impl Wire {
             return Err(WireError::TooSlow(self.size.get()));
         }
         let (size, result) = put(&mut self.output.borrow_mut());
-        self.size.set(self.size.get() + size);
+        self.set_size(self.size.get() + size);
         self.mark();
         Ok(Some(result))
     }
@@ -450,6 +456,12 @@ impl Wire {
     }
 }
 
+impl Drop for Wire {
+    fn drop(&mut self) {
+        self.set_size(0);
+    }
+}
+
 /// Sends a chunk, then what has gathered meanwhile, until there is nothing.
 async fn send(wire: Rc<Wire>, mut half: WriteHalf, mut chunk: Vec<u8>) {
     let mut sealed = Vec::new();
@@ -460,7 +472,7 @@ async fn send(wire: Rc<Wire>, mut half: WriteHalf, mut chunk: Vec<u8>) {
             Some(session) => send_sealed(&wire, &mut half, session, chunk, &mut sealed).await,
             None => send_plain(&wire, &mut half, chunk, size > PIECE_SIZE).await,
         };
-        wire.size.set(wire.size.get().saturating_sub(size));
+        wire.set_size(wire.size.get().saturating_sub(size));
         if !is_sent {
             wire.cut();
         }

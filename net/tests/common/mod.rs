@@ -64,6 +64,27 @@ pub fn echo(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
     IDLE
 }
 
+/// Echoes, pauses a connection that sends `pause`, and applies later commands to that connection.
+pub fn pausing() -> impl Machine {
+    let mut conn = ConnId(0);
+    move |now: Now, inbox: &mut Inbox, outbox: &mut Outbox| {
+        for event in &inbox.events {
+            let Event::Bytes { conn: sender, range } = event else { continue };
+            match &inbox.bytes[range.clone()] {
+                b"pause" => {
+                    conn = *sender;
+                    outbox.effects.push(Effect::Reading { conn, is_paused: true });
+                }
+                b"resume" => outbox.effects.push(Effect::Reading { conn, is_paused: false }),
+                b"close" => outbox.effects.push(Effect::Close { conn }),
+                b"overflow" => write(outbox, conn, &vec![0; 5 << 20]),
+                _ => {}
+            }
+        }
+        echo(now, inbox, outbox)
+    }
+}
+
 /// Performs nothing.
 pub struct Nobody;
 

@@ -7,6 +7,8 @@
     reason = "tests"
 )]
 
+mod backpressure;
+#[path = "../common/mod.rs"]
 mod common;
 
 use std::{

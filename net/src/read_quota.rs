@@ -1,0 +1,66 @@
+//! Limits the client reads of one turn, so that thousands of readable sockets make many short turns instead of one long
+//! one. Readers over the quota wait in arrival order.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    task::{Context, Poll, Waker},
+};
+
+/// Reads per turn. Each may hold a CONNECT, which costs a key agreement.
+const READ_COUNT_MAX: usize = 128;
+
+/// A reader's position in the queue; empty while it is not waiting.
+#[derive(Default)]
+pub(crate) struct Ticket(Option<u64>);
+
+#[derive(Default)]
+pub(crate) struct ReadQuota {
+    used: Cell<usize>,
+    is_lifted: Cell<bool>,
+    next_ticket: Cell<u64>,
+    waiting: RefCell<BTreeMap<u64, Waker>>,
+}
+
+impl ReadQuota {
+    /// Ready if the reader may read now. `has_room`: whether the inbox takes more.
+    pub(crate) fn poll(
+        &self,
+        ticket: &mut Ticket,
+        has_room: bool,
+        context: &Context<'_>,
+    ) -> Poll<()> {
+        let mut waiting = self.waiting.borrow_mut();
+        let is_next = ticket.0.map_or(waiting.is_empty(), |number| !waiting.contains_key(&number));
+        if (is_next && has_room && self.used.get() < READ_COUNT_MAX) || self.is_lifted.get() {
+            ticket.0 = None;
+            return Poll::Ready(());
+        }
+        let next = || self.next_ticket.replace(self.next_ticket.get() + 1);
+        waiting.insert(*ticket.0.get_or_insert_with(next), context.waker().clone());
+        Poll::Pending
+    }
+
+    pub(crate) fn charge(&self, read_count: usize) {
+        self.used.set(self.used.get() + read_count);
+    }
+
+    pub(crate) fn has_waiters(&self) -> bool {
+        !self.waiting.borrow().is_empty()
+    }
+
+    /// Removes the limit for good.
+    pub(crate) fn lift(&self) {
+        self.is_lifted.set(true);
+        self.waiting.take().into_values().for_each(Waker::wake);
+    }
+
+    /// Starts a turn, and wakes as many readers as it can serve.
+    pub(crate) fn refill(&self) {
+        self.used.set(0);
+        let mut waiting = self.waiting.borrow_mut();
+        for (_, reader) in std::iter::from_fn(|| waiting.pop_first()).take(READ_COUNT_MAX) {
+            reader.wake();
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Flow control on client connections: paused reads, the read quota and the output budget.
+
+use std::{
+    io::Write,
+    net::TcpStream,
+    sync::{Arc, Mutex, mpsc},
+};
+
+use jindou_core::{
+    budget::Budget,
+    effect::{Event, Inbox, Now, Outbox, Stepped},
+};
+use jindou_net::DriverKind;
+
+use crate::common::{IDLE, Node, PATIENCE, Plan, check_echo, drivers, echo, pausing, read, write};
+
+/// A node, a paused connection with unread input, and a connection that controls it.
+fn paused(driver: DriverKind) -> (Node, TcpStream, TcpStream) {
+    let node = Plan::new(driver, 1).start(|_| pausing());
+    let (mut paused, mut control) = (node.connect(), node.connect());
+    check_echo(&mut paused, b"pause");
+    paused.write_all(b"unread").unwrap();
+    (0..3).for_each(|_| check_echo(&mut control, b"."));
+    assert_eq!(node.sum(|counters| counters.bytes_in.get()), 8, "{driver:?}");
+    (node, paused, control)
+}
+
+#[test]
+fn paused_connection_is_read_only_after_resume() {
+    for driver in drivers() {
+        let (node, mut paused, mut control) = paused(driver);
+        check_echo(&mut control, b"resume");
+        assert_eq!(read(&mut paused, 6), b"unread");
+        assert!(node.sum(|counters| counters.turn_durations.count()) > 0);
+    }
+}
+
+#[test]
+fn paused_connection_is_released_when_closed_killed_or_drained() {
+    for driver in drivers() {
+        for command in ["close", "overflow", "drain"] {
+            let (node, paused, mut control) = paused(driver);
+            check_echo(&mut control, command.as_bytes());
+            drop((paused, control));
+            node.wait_for(u64::from(command == "drain"), |counters| counters.open.get());
+            let counters = Arc::clone(&node.shards.as_ref().unwrap().counters()[0]);
+            drop(node);
+            assert_eq!((counters.open.get(), counters.closed_late.get()), (0, 0), "{command}");
+        }
+    }
+}
+
+#[test]
+fn many_readable_sockets_are_spread_over_turns() {
+    for driver in drivers() {
+        let largest = Arc::new(Mutex::new(0));
+        let shared = Arc::clone(&largest);
+        let node = Plan::new(driver, 1).start(move |_| {
+            move |now: Now, inbox: &mut Inbox, outbox: &mut Outbox| {
+                let mut largest = shared.lock().unwrap();
+                *largest = inbox.bytes.len().max(*largest);
+                echo(now, inbox, outbox)
+            }
+        });
+        let mut streams: Vec<_> = (0..800).map(|_| node.connect()).collect();
+        node.wait_for(800, |counters| counters.open.get());
+        // Blocks the shard until every socket is readable.
+        let guard = largest.lock().unwrap();
+        streams.iter_mut().for_each(|stream| stream.write_all(b"x").unwrap());
+        drop(guard);
+        streams.iter_mut().for_each(|stream| assert_eq!(read(stream, 1), b"x"));
+        let largest = *largest.lock().unwrap();
+        assert!(largest <= 384, "{driver:?}: {largest} reads in one turn");
+    }
+}
+
+/// The first recipients never read, and fill the budget's watermark. The message fits in a default kernel send buffer,
+/// so this also depends on the limit for unsent bytes.
+#[test]
+fn fan_out_waits_for_healthy_readers_and_evicts_stalled_ones() {
+    const SIZE: usize = 1 << 20;
+    for driver in drivers() {
+        let mut plan = Plan::new(driver, 1);
+        plan.net.budget = Budget(32 * SIZE);
+        let (sender, closed) = mpsc::channel();
+        let node = plan.start(move |handle| {
+            let (counters, mut recipients) = (Arc::clone(handle.counters()), Vec::new());
+            move |now: Now, inbox: &mut Inbox, outbox: &mut Outbox| {
+                assert!(counters.output_size.get() <= 5 * SIZE as u64);
+                for event in inbox.events.drain(..) {
+                    match event {
+                        Event::Opened { conn, .. } => recipients.insert(0, conn),
+                        Event::Closed { conn } => sender.send(conn).unwrap(),
+                        _ => {}
+                    }
+                }
+                if let Some(conn) = recipients.pop_if(|_| !inbox.is_output_congested) {
+                    write(outbox, conn, &vec![7; SIZE]);
+                }
+                Stepped { wake_at_ms: Some(now.mono_ms + 2), ..IDLE }
+            }
+        });
+        // The listener has its socket options once the driver runs.
+        read(&mut node.connect(), SIZE);
+        closed.recv_timeout(PATIENCE).unwrap();
+        let _stalled = [(); 5].map(|()| node.connect());
+        node.wait_for(5 * SIZE as u64, |counters| counters.output_size.get());
+        let mut healthy = [(); 20].map(|()| node.connect());
+        std::thread::scope(|scope| {
+            for stream in &mut healthy {
+                scope.spawn(|| read(stream, SIZE));
+            }
+        });
+        closed.recv_timeout(PATIENCE).unwrap();
+        assert!((1..=5).contains(&node.sum(|counters| counters.closed_slow.get())));
+    }
+}
