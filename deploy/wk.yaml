@@ -437,13 +437,17 @@ trace:
   #serviceHostName: ""
 
 limits:
+  # memory budget of this node's queues, at least 256MiB per shard; 0: a quarter of the cgroup limit or RAM, at most 1GiB per shard
+  # (1MiB to 1024GiB)
+  #queueMemoryMax: 0
+
   # unsent bytes of one connection; a slower reader is disconnected
   # (64KiB to 1GiB)
   #connectionOutputMax: 4MiB
 
-  # unsent bytes of all connections; above it the slowest readers go first
+  # unsent bytes of all connections; above it the slowest readers go first; 0: its share of queueMemoryMax
   # (1MiB to 1024GiB)
-  #outputTotalMax: 512MiB
+  #outputTotalMax: 0
 
   # one HTTP request body
   # (64KiB to 1GiB)
@@ -489,9 +493,9 @@ limits:
   # (64KiB to 8MiB)
   #accumulatorMax: 4MiB
 
-  # rows that wait for the state store; above it the log takes no more
+  # rows that wait for the state store; above it the log takes no more; 0: its share of queueMemoryMax
   # (1MiB to 64GiB)
-  #stateQueueMax: 64MiB
+  #stateQueueMax: 0
 
   # channels, members and conversations that one shard keeps in memory
   # (1MiB to 1024GiB)

@@ -113,6 +113,8 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
     if let Some(fault) = zone::fault() {
         tracing::warn!("{fault}");
     }
+    let (per_shard_mib, shards) = (config.limits.budget.0 >> 20, config.runtime.shards);
+    tracing::info!(total_mib = per_shard_mib * shards, per_shard_mib, "queue memory budget");
     tracing::info!("{}", config.believed());
     for door in config.open_doors() {
         tracing::warn!("{door}");

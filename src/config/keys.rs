@@ -365,8 +365,9 @@ keys! {
     TRACE_ENDPOINT = elsewhere("trace.endpoint");
     EXTERNAL_MONITOR = elsewhere("external.monitorAddr");
 
+    QUEUE_MEMORY_MAX = bytes("limits.queueMemoryMax", "0", MIB, 1 << 40, "memory budget of this node's queues, at least 256MiB per shard; 0: a quarter of the cgroup limit or RAM, at most 1GiB per shard");
     OUTPUT_MAX = bytes("limits.connectionOutputMax", "4MiB", 64 * KIB, GIB, "unsent bytes of one connection; a slower reader is disconnected");
-    OUTPUT_TOTAL_MAX = bytes("limits.outputTotalMax", "512MiB", MIB, 1 << 40, "unsent bytes of all connections; above it the slowest readers go first");
+    OUTPUT_TOTAL_MAX = bytes("limits.outputTotalMax", "0", MIB, 1 << 40, "unsent bytes of all connections; above it the slowest readers go first; 0: its share of queueMemoryMax");
     BODY_MAX = bytes("limits.httpBodyMax", "32MiB", 64 * KIB, GIB, "one HTTP request body").guard();
     CONNECTION_MAX = int("limits.connectionMax", "200000", 1, ANY, "client connections of this node; the limit of open files may allow fewer").guard();
     CONNECTION_IP_MAX = int("limits.connectionPerIpMax", "0", 0, ANY, "client connections of one address, behind trustedProxies of the address that they tell; 0: no limit").guard();
@@ -378,7 +379,7 @@ keys! {
     SEND_IP_MAX = int("limits.sendRatePerIpMax", "0", 0, 1_000_000, "the same of one address; 0: no limit").guard();
     SEND_CHANNEL_MAX = int("limits.sendRatePerChannelMax", "0", 0, 1_000_000, "SENDs per second to one channel, those of back ends and system accounts left out; 0: no limit").guard();
     ACCUMULATOR_MAX = bytes("limits.accumulatorMax", "4MiB", 64 * KIB, 8 * MIB, "messages of one slot that wait for the log; above it SENDs are refused and may be retried");
-    STATE_QUEUE_MAX = bytes("limits.stateQueueMax", "64MiB", MIB, 1 << 36, "rows that wait for the state store; above it the log takes no more");
+    STATE_QUEUE_MAX = bytes("limits.stateQueueMax", "0", MIB, 1 << 36, "rows that wait for the state store; above it the log takes no more; 0: its share of queueMemoryMax");
     CACHE_MAX = bytes("limits.cacheMax", "128MiB", MIB, 1 << 40, "channels, members and conversations that one shard keeps in memory");
     DEDUPE_COUNT = int("limits.dedupeCountMax", "16384", 1, 16_777_216, "messages per slot whose client_msg_no is remembered, by the slot's leader");
     DEDUPE_TIME = time("limits.dedupeTimeMax", "15m", s(1), s(7 * DAY), "and for how long");
@@ -446,7 +447,8 @@ mod tests {
                     value::integer(default).is_some_and(|n| (min..=max).contains(&n))
                 }
                 Kind::Bytes(min, max) => {
-                    value::size(default).is_some_and(|n| (min..=max).contains(&n))
+                    // 0 stands for a derived value.
+                    value::size(default).is_some_and(|n| n == 0 || (min..=max).contains(&n))
                 }
                 Kind::Time(min, max) => {
                     value::duration(default).is_some_and(|d| (min..=max).contains(&d))

@@ -4,15 +4,23 @@
 
 use std::time::Duration;
 
+use jindou_core::budget::{Budget, Queue};
 use jindou_net::shard_count_default;
 
-use super::keys;
+use super::keys::{self, Key};
 use super::machine::Machine;
 use super::reader::Reader;
+use super::warning::ConfigWarning;
+
+const MIB: usize = 1 << 20;
+/// With this budget, a shard's queues still hold the largest command (8 MiB) and link frame (16 MiB).
+const SHARD_BUDGET_MIN: usize = 256 * MIB;
 
 /// What may grow how far. Every field is the bound of one queue, cache, buffer or input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
+    /// Each shard's part of the memory budget for queues.
+    pub budget: Budget,
     /// Unsent bytes of one connection; above it the connection is closed.
     pub connection_output_max: usize,
     /// Unsent bytes of all connections of the node; above it the slowest readers are closed.
@@ -54,10 +62,13 @@ pub struct Limits {
 }
 
 impl Limits {
-    pub(super) fn read(reader: &mut Reader<'_>) -> Limits {
+    pub(super) fn read(reader: &mut Reader<'_>, machine: &Machine, shards: usize) -> Limits {
+        let budget = shard_budget(reader, machine, shards);
+        let client_output = budget.limit(Queue::ClientOutput) * shards;
         Limits {
+            budget,
             connection_output_max: reader.count(&keys::OUTPUT_MAX),
-            output_total_max: reader.count(&keys::OUTPUT_TOTAL_MAX),
+            output_total_max: size_or(reader, &keys::OUTPUT_TOTAL_MAX, client_output),
             http_body_max: reader.count(&keys::BODY_MAX),
             connection_max: reader.count(&keys::CONNECTION_MAX),
             connection_per_ip_max: Some(reader.count(&keys::CONNECTION_IP_MAX)).filter(|n| *n > 0),
@@ -69,13 +80,38 @@ impl Limits {
             send_rate_per_ip_max: reader.small(&keys::SEND_IP_MAX),
             send_rate_per_channel_max: reader.small(&keys::SEND_CHANNEL_MAX),
             accumulator_max: reader.count(&keys::ACCUMULATOR_MAX),
-            state_queue_max: reader.count(&keys::STATE_QUEUE_MAX),
+            state_queue_max: size_or(reader, &keys::STATE_QUEUE_MAX, budget.limit(Queue::Storage)),
             cache_max: reader.count(&keys::CACHE_MAX),
             uid_max: reader.count(&keys::UID_MAX),
             channel_id_max: reader.count(&keys::CHANNEL_ID_MAX),
             members_per_request_max: reader.count(&keys::MEMBERS_MAX),
             drain_time_max: reader.time(&keys::DRAIN_MAX),
         }
+    }
+}
+
+fn shard_budget(reader: &mut Reader<'_>, machine: &Machine, shards: usize) -> Budget {
+    let (key, Budget(default_max)) = (&keys::QUEUE_MEMORY_MAX, Budget::default());
+    let quarter = machine.memory.map_or(default_max, |memory| memory / 4 / shards);
+    let total = size_or(reader, key, quarter.clamp(SHARD_BUDGET_MIN, default_max) * shards);
+    let total_min = SHARD_BUDGET_MIN * shards;
+    if total < total_min {
+        let raised = format!("{}MiB", total_min / MIB);
+        let warning = format!("{} is too small for {shards} shard(s); using {raised}", key.name);
+        reader.warnings.push(ConfigWarning::Conflict(warning));
+        reader.derive(key, raised);
+    }
+    Budget(total.max(total_min) / shards)
+}
+
+/// The configured size, or `derived` in whole MiB.
+fn size_or(reader: &mut Reader<'_>, key: &'static Key, derived: usize) -> usize {
+    match reader.count(key) {
+        0 => {
+            reader.derive(key, format!("{}MiB", derived / MIB));
+            derived / MIB * MIB
+        }
+        size => size,
     }
 }
 

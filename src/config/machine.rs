@@ -12,6 +12,8 @@ pub struct Machine {
     pub directory: PathBuf,
     /// Cores that this process may run on (its affinity mask, and a container's CPU quota), at least 1.
     pub cores: usize,
+    /// Bytes of memory that this process may use; `None`: unknown.
+    pub memory: Option<usize>,
     /// IPv4 addresses of interfaces that are up and not loopback, with the interface's name.
     pub addresses: Vec<(String, Ipv4Addr)>,
     /// The address in `./external_ip.txt`, if there is one.
@@ -25,6 +27,7 @@ impl Machine {
             home: std::env::var_os("HOME").filter(|home| !home.is_empty()).map(PathBuf::from),
             directory: std::env::current_dir().unwrap_or_default(),
             cores: std::thread::available_parallelism().map_or(1, usize::from),
+            memory: super::memory_limit::detect(|path| std::fs::read_to_string(path).ok()),
             addresses: addresses(),
             external_ip: std::fs::read_to_string("external_ip.txt")
                 .ok()

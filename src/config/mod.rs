@@ -25,6 +25,7 @@ mod keys;
 mod limits;
 mod listen;
 mod machine;
+mod memory_limit;
 mod parts;
 mod plugins;
 mod reader;
@@ -310,6 +311,7 @@ impl Config {
         let cluster = Cluster::read(r)?;
         cluster::show_members(r, &cluster.init_nodes);
         let logging = Logging::read(r, mode, &root_dir);
+        let runtime = Runtime::read(r, machine);
         let config = Config {
             mode,
             is_closed: r.is_closed,
@@ -320,8 +322,8 @@ impl Config {
             jwt: Jwt::read(r),
             metrics: Metrics::read(r),
             cluster,
-            runtime: Runtime::read(r, machine),
-            limits: Limits::read(r),
+            limits: Limits::read(r, machine, runtime.shards),
+            runtime,
             dedupe: Dedupe::read(r),
             batching: Batching::read(r),
             storage: Storage::read(r),

@@ -16,6 +16,7 @@ fn machine() -> Machine {
         home: Some("/home/u".into()),
         directory: "/srv".into(),
         cores: 2,
+        memory: Some(8 << 30),
         addresses: vec![("eth0".to_owned(), Ipv4Addr::new(10, 1, 2, 3))],
         external_ip: None,
     }
@@ -568,4 +569,24 @@ fn the_example_file_says_the_defaults() {
         keys::ALL.iter().filter(|k| matches!(k.effect, keys::Effect::Live | keys::Effect::Later));
     let live = live.count();
     assert_eq!(set.in_force.len(), live, "every key that is no dead letter is read");
+}
+
+#[test]
+fn the_queue_budget_follows_memory_unless_configured() {
+    let mib = |file: &str, memory_gib: usize| {
+        let machine = Machine { memory: Some(memory_gib << 30), ..machine() };
+        let limits = Config::new(&written(file, &[]), &machine).unwrap().limits;
+        [limits.budget.0, limits.output_total_max, limits.state_queue_max].map(|size| size >> 20)
+    };
+    assert_eq!(mib("shards: 2", 1), [256, 128, 16]);
+    assert_eq!(mib("shards: 2", 4), [512, 256, 32]);
+    assert_eq!(mib("shards: 2", 64), [1_024, 512, 64]);
+    let configured = "{shards: 2, limits: {queueMemoryMax: 4GiB, stateQueueMax: 3MiB}}";
+    assert_eq!(mib(configured, 1), [2_048, 1_024, 3]);
+    let small = "{shards: 2, limits: {queueMemoryMax: 1MiB}}";
+    assert_eq!(mib(small, 64), [256, 128, 16]);
+    assert_eq!(
+        said(&config(small, &[])),
+        ["limits.queueMemoryMax is too small for 2 shard(s); using 512MiB"]
+    );
 }

@@ -88,6 +88,7 @@ pub(super) fn core(config: &Config, slots: Slots) -> Settings {
                 .saturating_mul(share.into()),
             ms: ms(config.dedupe.time_max),
         },
+        budget: limits.budget,
         accumulator_size_max: limits.accumulator_max.saturating_mul(share.into()),
         entry_size_target: config.batching.size_max,
         cache_size_max: limits.cache_max,
@@ -140,10 +141,9 @@ pub(super) fn net(config: &Config) -> NetSettings {
 
 pub(super) fn http(config: &Config) -> HttpSettings {
     let body_size_max = config.limits.http_body_max;
-    let default = HttpSettings::default();
     // A body that is allowed must fit in.
-    let body_total_size_max = default.body_total_size_max.max(body_size_max);
-    HttpSettings { body_size_max, body_total_size_max, ..default }
+    let body_total_size_max = (config.limits.budget.0 / 4).max(body_size_max);
+    HttpSettings { body_size_max, body_total_size_max, ..HttpSettings::default() }
 }
 
 pub(super) fn driver(config: &Config) -> DriverChoice {
