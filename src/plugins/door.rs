@@ -169,9 +169,10 @@ fn converse(
                 };
                 let figures = plugins.figures();
                 figures.calls.fetch_add(1, Ordering::Relaxed);
-                if link.begin_call() {
+                let size = body.len();
+                if link.begin_call(size) {
                     let asked = link.clone();
-                    let answer = Box::new(move |said| asked.end_call(id, said));
+                    let answer = Box::new(move |said| asked.end_call(id, size, said));
                     let caller = Caller { no, link: link.clone() };
                     plugins.0.server.serve(Call { caller, path, body, answer });
                 } else {

@@ -39,6 +39,8 @@ const WRITE_SIZE: usize = 16 << 10;
 const ASKED_MAX: usize = 4_096;
 /// Requests of the plugin that may be under way.
 const CALLS_MAX: usize = 1_024;
+/// A request counts once per this many bytes, which limits those in flight to about 32 MiB.
+const CALL_SIZE: usize = 32 << 10;
 /// How far one that has asked more stands back for clients.
 const NICENESS: i32 = 10;
 /// How often it is looked whether somebody has waited long enough.
@@ -110,6 +112,10 @@ impl Frames {
         self.0.get_mut().until = Instant::now() + FRAME_MAX;
         Frame::read(&mut self.0).map(Some)
     }
+}
+
+fn call_weight(size: usize) -> usize {
+    1 + size / CALL_SIZE
 }
 
 /// See the module.
@@ -264,10 +270,10 @@ impl Link {
     }
 
     /// The plugin asks something; `false`: too much is under way.
-    pub(super) fn begin_call(&self) -> bool {
-        let may_begin = self.calls.fetch_add(1, Ordering::Relaxed) < CALLS_MAX;
+    pub(super) fn begin_call(&self, size: usize) -> bool {
+        let may_begin = self.calls.fetch_add(call_weight(size), Ordering::Relaxed) < CALLS_MAX;
         if !may_begin {
-            self.calls.fetch_sub(1, Ordering::Relaxed);
+            self.calls.fetch_sub(call_weight(size), Ordering::Relaxed);
             if !self.stands_back.swap(true, Ordering::Relaxed) {
                 stand_back(self.beginning.pid);
             }
@@ -276,8 +282,8 @@ impl Link {
     }
 
     /// Answers it.
-    pub(super) fn end_call(&self, id: u64, said: Result<Bytes, AskError>) {
-        self.calls.fetch_sub(1, Ordering::Relaxed);
+    pub(super) fn end_call(&self, id: u64, size: usize, said: Result<Bytes, AskError>) {
+        self.calls.fetch_sub(call_weight(size), Ordering::Relaxed);
         self.respond(id, said);
     }
 
@@ -410,6 +416,15 @@ mod tests {
         link.close();
         assert_eq!(left.recv().unwrap(), Err(AskError::Gone));
         assert_eq!(ask(&link, 60_000).recv().unwrap(), Err(AskError::Gone));
+    }
+
+    #[test]
+    fn requests_in_flight_are_limited_in_bytes() {
+        let (link, _queue, _plugin) = pair();
+        let size = 20 << 20;
+        assert_eq!([size; 3].map(|size| link.begin_call(size)), [true, true, false]);
+        link.end_call(1, size, Ok(Bytes::new()));
+        assert!(link.begin_call(size));
     }
 
     #[test]

@@ -7,7 +7,10 @@
 
 use std::{
     collections::HashMap,
-    sync::atomic::{AtomicU8, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU8, Ordering},
+    },
     thread,
     time::{Duration, Instant},
 };
@@ -21,15 +24,13 @@ use prost::Message as _;
 
 use super::{calls::batch_of, errands::Errands};
 use crate::{
-    node::webhook::Webhooks,
+    node::webhook::{Unkept, Webhooks},
     plugins::{Kind, Plugins, Post, messages::RecvPacket},
 };
 
 /// Messages that are written at once, and their payloads.
 const BATCH_COUNT_MAX: usize = 1_000;
 const BATCH_SIZE_MAX: usize = 4 << 20;
-/// Messages for users who are away that may wait to be looked at.
-const AWAY_COUNT_MAX: usize = 16_384;
 /// How long it is remembered who is bound to whom.
 const BINDINGS_MAX_AGE: Duration = Duration::from_secs(1);
 /// How long the cluster may take to say so.
@@ -39,6 +40,8 @@ const BINDINGS_MAX: Duration = Duration::from_secs(5);
 pub(in crate::node) struct Feed {
     stored: flume::Sender<Dispatch>,
     away: flume::Sender<Dispatch>,
+    /// Limits the bytes of queued events without a row. Each slot's window limits the others.
+    unstored: Arc<Unkept>,
     post: Post,
     plugins: Plugins,
     /// What plugins want to hear of: bits of [`tell`].
@@ -54,7 +57,9 @@ impl Feed {
     ) -> std::io::Result<Self> {
         // A slot has few under way.
         let (stored, stored_queue) = flume::unbounded::<Dispatch>();
-        let (away, away_queue) = flume::bounded::<Dispatch>(AWAY_COUNT_MAX);
+        let (away, away_queue) = flume::unbounded::<Dispatch>();
+        let unstored = Arc::<Unkept>::default();
+        let queued = unstored.clone();
         let post = Post::new(plugins);
         let (kept, followed, told) = (post.clone(), plugins.clone(), webhooks.clone());
         thread::Builder::new().name("plugins-stored".into()).spawn(move || {
@@ -76,10 +81,13 @@ impl Feed {
                         keep_received(&followed, &kept, message, (&**uid, bindings.of(uid)));
                     }
                 }
+                if !event.has_row() {
+                    queued.remove(&event);
+                }
                 told.took(std::slice::from_ref(&event));
             }
         })?;
-        Ok(Self { stored, away, post, plugins: plugins.clone(), tells: AtomicU8::new(0) })
+        Ok(Self { stored, away, unstored, post, plugins: plugins.clone(), tells: AtomicU8::new(0) })
     }
 
     /// Plugins have come, gone or changed. Gives what they want to hear of from now on.
@@ -106,7 +114,7 @@ impl Feed {
     pub(in crate::node) fn push(&self, event: Dispatch) -> bool {
         let queue =
             if matches!(event.what, WebhookEvent::Stored(_)) { &self.stored } else { &self.away };
-        let has_room = queue.try_send(event).is_ok();
+        let has_room = (event.has_row() || self.unstored.add(&event)) && queue.send(event).is_ok();
         if !has_room {
             self.plugins.figures().missed.fetch_add(1, Ordering::Relaxed);
         }

@@ -51,12 +51,12 @@ use self::{
     http::HttpPost,
     joint::Joint,
     singles::Singles,
-    unkept::Unkept,
     unread::Counter,
 };
 pub(super) use self::{
     http::{signed, with_event},
     retry::Backoff,
+    unkept::Unkept,
 };
 use super::{Running, health::NodeHealth, plugins::Feed};
 use crate::config::{

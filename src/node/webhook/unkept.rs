@@ -17,7 +17,7 @@ const UID_SIZE: usize = 48;
 
 /// Such events that wait to be posted.
 #[derive(Default)]
-pub(super) struct Unkept {
+pub(in crate::node) struct Unkept {
     size: Mutex<usize>,
     is_less: Condvar,
 }
@@ -33,7 +33,7 @@ fn size_of(dispatch: &Dispatch) -> usize {
 
 impl Unkept {
     /// One more, if there is room.
-    pub(super) fn add(&self, dispatch: &Dispatch) -> bool {
+    pub(in crate::node) fn add(&self, dispatch: &Dispatch) -> bool {
         let Ok(mut size) = self.size.lock() else { return false };
         let more = *size + size_of(dispatch);
         // A single one may be larger than all should be.
@@ -45,7 +45,7 @@ impl Unkept {
     }
 
     /// One was posted, or refused.
-    pub(super) fn remove(&self, dispatch: &Dispatch) {
+    pub(in crate::node) fn remove(&self, dispatch: &Dispatch) {
         if let Ok(mut size) = self.size.lock() {
             *size = size.saturating_sub(size_of(dispatch));
         }
