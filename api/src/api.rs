@@ -5,10 +5,11 @@ use std::{cell::RefCell, net::IpAddr, rc::Rc};
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use jindou_core::refusals::Refusals;
+use jindou_core::{budget::Queue, refusals::Refusals};
 use serde::Serialize;
 
 use crate::{
+    admission::Admission,
     audit::Act,
     demo,
     http::{HttpRequest, HttpResponse},
@@ -40,6 +41,7 @@ pub struct Api {
     pub(crate) settings: ApiSettings,
     /// Shared with answers that are being written.
     pub(crate) texts: Rc<MessageTexts>,
+    pub(crate) admission: Admission,
     routes: Routes,
     rights: Rights,
     refusals: RefCell<Refusals>,
@@ -162,6 +164,7 @@ impl Api {
     pub fn new(node: impl Node + 'static, settings: ApiSettings) -> Self {
         Self {
             routes: Routes::new(settings.stress_on, settings.profiling_on),
+            admission: Admission::new(settings.queue_limits.get(Queue::Sends)),
             node: Box::new(node),
             settings,
             texts: Rc::default(),

@@ -13,6 +13,7 @@
 //! A change is answered after its entry is committed and applied (G1, G7); a time-out is answered
 //! as such, because the change may still take effect.
 
+mod admission;
 mod api;
 mod audit;
 mod channel;

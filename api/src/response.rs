@@ -1,6 +1,6 @@
 //! The responses that routes share (docs/http-api.md#answers), and how replies of a shard become responses.
 
-use http::{HeaderName, HeaderValue, StatusCode};
+use http::{HeaderName, HeaderValue, StatusCode, header::RETRY_AFTER};
 use jindou_core::request::{Failure, Reply};
 use serde::Serialize;
 
@@ -21,7 +21,28 @@ const CAUSE: HeaderName = HeaderName::from_static("x-cause");
 /// What v2 says when nobody leads the slot.
 const NO_LEADER: &str = "获取频道所在节点失败！";
 
-/// Why a call is refused: HTTP 400 with the text, but for a missing right. Nothing was changed, but for a time-out, after
+/// The value of `Retry-After`: a channel's window holds about one second of deliveries.
+pub(crate) const RETRY_SECONDS: HeaderValue = HeaderValue::from_static("1");
+
+/// Why flow control rejected a request. Nothing was stored, and it may be retried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Rejection {
+    #[error("the channel is throttled")]
+    Channel,
+    #[error("the caller has too many sends in flight")]
+    Caller,
+    #[error("a queue is full")]
+    Overload,
+}
+
+impl HttpResponse {
+    /// HTTP 503 with `Retry-After`, for a request that was not processed because a queue is full.
+    pub fn overloaded() -> Self {
+        Refusal::Rejected(Rejection::Overload).into_response()
+    }
+}
+
+/// Why a call is refused: HTTP 400 with the text, unless noted. Nothing was changed, but for a time-out, after
 /// which the change may still take effect.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
@@ -50,6 +71,9 @@ pub(crate) enum Refusal {
     /// The shard did not carry it out.
     #[error("{0}")]
     Failed(Failure),
+    /// By flow control: HTTP 429 or 503 with `Retry-After`.
+    #[error("{}", Failure::Busy)]
+    Rejected(Rejection),
     /// What the node says.
     #[error("{0}")]
     Told(String),
@@ -82,7 +106,16 @@ impl Refusal {
         }
     }
 
-    /// `ERR(text)`, with the status of a missing right where that is the reason.
+    /// As [`Self::by`], for a message or stream event: a full queue has rejected all of it.
+    pub(crate) fn of_send(reply: &Reply) -> Self {
+        if matches!(reply, Reply::Failed(Failure::Busy)) {
+            Self::Rejected(Rejection::Overload)
+        } else {
+            Self::by(reply, "")
+        }
+    }
+
+    /// `ERR(text)`, with the status for the reason.
     pub(crate) fn into_response(self) -> HttpResponse {
         #[derive(Serialize)]
         struct Body {
@@ -92,6 +125,8 @@ impl Refusal {
 
         let status = match self {
             Self::NoRight => StatusCode::FORBIDDEN,
+            Self::Rejected(Rejection::Channel | Rejection::Caller) => StatusCode::TOO_MANY_REQUESTS,
+            Self::Rejected(Rejection::Overload) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Rule(_)
             | Self::Vague { .. }
             | Self::Body(_)
@@ -104,9 +139,12 @@ impl Refusal {
         };
         let body = Body { msg: self.to_string(), status: status.as_u16() };
         let mut response = HttpResponse::json(status, to_json(&body));
+        if matches!(self, Self::Rejected(_)) {
+            response.headers.insert(RETRY_AFTER, RETRY_SECONDS);
+        }
         // Back ends compare the text, so the cause stands beside it.
-        if let Self::Vague { cause, .. } = self
-            && let Ok(cause) = HeaderValue::try_from(cause)
+        if matches!(self, Self::Vague { .. } | Self::Rejected(_))
+            && let Ok(cause) = HeaderValue::try_from(self.cause())
         {
             response.headers.insert(CAUSE, cause);
         }
@@ -115,7 +153,13 @@ impl Refusal {
 
     /// Why, for the log.
     pub(crate) fn cause(&self) -> String {
-        if let Self::Vague { cause, .. } = self { cause.clone() } else { self.to_string() }
+        if let Self::Vague { cause, .. } = self {
+            cause.clone()
+        } else if let Self::Rejected(rejection) = self {
+            rejection.to_string()
+        } else {
+            self.to_string()
+        }
     }
 
     /// The refusal of a body, where v2 says nothing about it.

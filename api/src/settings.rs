@@ -1,8 +1,11 @@
 //! The part of the configuration that the API depends on. Immutable for a process.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicU64};
 
-use jindou_core::id::NodeId;
+use jindou_core::{
+    budget::{Budget, Queue, Usage},
+    id::NodeId,
+};
 
 use crate::{manager::LoginSettings, samples::Samples, secret::Secret, time::Zone};
 
@@ -127,10 +130,18 @@ pub struct ApiSettings {
     pub login: LoginSettings,
     /// What this node remembers of itself, shared by all shards.
     pub samples: Arc<Samples>,
+    /// The bytes that each queue of a shard may hold.
+    pub queue_limits: Usage,
+    /// Counts HTTP sends that waited too long for admission; shared by all shards.
+    pub admission_timeouts: Arc<AtomicU64>,
 }
 
 impl Default for ApiSettings {
     fn default() -> Self {
+        let mut queue_limits = Usage::default();
+        for queue in Queue::ALL {
+            queue_limits.set(queue, Budget::default().limit(queue));
+        }
         Self {
             node: NodeId(1001),
             manager_token: String::new(),
@@ -161,6 +172,8 @@ impl Default for ApiSettings {
             plugin_uploads: PluginUploads::Off,
             login: LoginSettings::default(),
             samples: Arc::default(),
+            queue_limits,
+            admission_timeouts: Arc::default(),
         }
     }
 }

@@ -89,6 +89,7 @@ pub(crate) async fn event(api: &Api, call: &Call) -> ApiResult {
         body.channel_type,
         false,
     );
+    let _permit = api.admit(call, &channel, call.body.len()).await?;
     let event = event_of(&body, channel, from.unwrap_or_else(|| "".into()));
     let lane = event.lane.clone();
     let reply = append(api, event).await?;
@@ -96,7 +97,7 @@ pub(crate) async fn event(api: &Api, call: &Call) -> ApiResult {
         return Err(Refusal::Told(refusal.to_string()));
     }
     let Reply::Event(place) = reply else {
-        return Err(Refusal::by(&reply, ""));
+        return Err(Refusal::of_send(&reply));
     };
     Ok(ok_data(PlaceJson {
         client_msg_no: &body.client_msg_no,
@@ -150,7 +151,7 @@ async fn sender(api: &Api, body: &EventBody) -> Result<Option<Name>, Refusal> {
     let request = Request::ReadClaim { client_msg_no: client_msg_no.clone() };
     let reply = api.node.ask(Target::Id(client_msg_no), request).await;
     let Reply::StreamClaim(head) = reply else {
-        return Err(Refusal::by(&reply, ""));
+        return Err(Refusal::of_send(&reply));
     };
     Ok(Some(if head.from.is_empty() { SYSTEM_UID.into() } else { head.from }))
 }
@@ -284,7 +285,7 @@ pub(crate) async fn claim(
         replaces,
     }));
     let reply = api.node.ask(Target::Id(client_msg_no.clone()), request).await;
-    if let Reply::StreamClaim(head) = reply { Ok(*head) } else { Err(Refusal::by(&reply, "")) }
+    if let Reply::StreamClaim(head) = reply { Ok(*head) } else { Err(Refusal::of_send(&reply)) }
 }
 
 body! {

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use http::StatusCode;
 use jindou_api::{
     Api, ClusterChange, ClusterFigures, ClusterView, Health, InstallStep, Io, LogPage, LogQuery,
     Node, PastQuery, PluginAnswer, PluginAsk, PluginCall, PluginReply, Process, Recovery,
@@ -300,6 +301,9 @@ impl HttpService for Service {
                         Box::pin(large.answer(judged, bytes)).await
                     }
                     Ok(bytes) => api.answer(judged, bytes).await,
+                    Err(refused) if refused.status == StatusCode::SERVICE_UNAVAILABLE => {
+                        jindou_api::HttpResponse::overloaded()
+                    }
                     Err(refused) => return refused,
                 },
                 Err(response) => response,

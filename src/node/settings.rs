@@ -7,6 +7,7 @@ use jindou_api::{
     Version,
 };
 use jindou_core::{
+    budget::{Queue, Usage},
     entry::DedupeWindow,
     home::Spread,
     id::{NodeId, Slots},
@@ -208,8 +209,21 @@ pub(super) fn api(config: &Config) -> ApiSettings {
         plugin_uploads: plugin_uploads(config),
         login: login(config),
         samples: Arc::default(),
+        queue_limits: queue_limits(config),
+        admission_timeouts: Arc::default(),
         zone: crate::zone::offset,
     }
+}
+
+/// Each queue's share of the budget, or the setting that overrides it.
+fn queue_limits(config: &Config) -> Usage {
+    let mut limits = Usage::default();
+    for queue in Queue::ALL {
+        limits.set(queue, config.limits.budget.limit(queue));
+    }
+    limits.set(Queue::Storage, config.limits.state_queue_max);
+    limits.set(Queue::ClientOutput, net(config).output_total_size_max);
+    limits
 }
 
 /// Without a secret or certificates whoever reaches the port of the nodes may join, and would run programs here.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use http::header::RETRY_AFTER;
 use jindou_core::{
     channel_info::kind,
     code::Code,
@@ -21,7 +22,7 @@ use crate::{
     ids::{check_chars, check_size, is_blank, list_channel, send_channel, without_blanks},
     json::{Quoted, body},
     manager::Caller,
-    response::{ApiResult, Refusal, ok, ok_data, value},
+    response::{ApiResult, RETRY_SECONDS, Refusal, Rejection, ok, ok_data, value},
     stream,
 };
 
@@ -110,7 +111,7 @@ pub(crate) async fn send(api: &Api, call: &Call) -> ApiResult {
     let from = if is_blank(&body.from_uid) { SYSTEM_UID } else { &body.from_uid };
     api.settings.check_uid("from_uid", from)?;
     if has_list {
-        return send_to_list(api, &body, from).await;
+        return send_to_list(api, call, &body, from).await;
     }
     check_chars("channel_id", &body.channel_id, BAD_CHANNEL)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;
@@ -139,6 +140,7 @@ pub(crate) async fn send(api: &Api, call: &Call) -> ApiResult {
         payload: body.payload,
     };
     check_sizes(api, &send)?;
+    let _permit = api.admit(call, &send.channel, queued_size(&send)).await?;
     if is_stream {
         check_size("client_msg_no", &client_msg_no, CLIENT_NO_SIZE_MAX)?;
         // Whoever appends to it need not say whose it is.
@@ -176,7 +178,7 @@ async fn check_words(
 }
 
 /// A command to a list of uids: stored in a channel named after the list, or pushed only.
-async fn send_to_list(api: &Api, body: &SendBody, from: &str) -> ApiResult {
+async fn send_to_list(api: &Api, call: &Call, body: &SendBody, from: &str) -> ApiResult {
     api.settings.check_uids("subscriber", &body.subscribers)?;
     let mut seen = BTreeSet::new();
     let mut recipients = without_blanks(&body.subscribers);
@@ -201,6 +203,7 @@ async fn send_to_list(api: &Api, body: &SendBody, from: &str) -> ApiResult {
         payload: body.payload.clone(),
     };
     check_sizes(api, &send)?;
+    let _permit = api.admit(call, &send.channel, queued_size(&send)).await?;
     ask(api, send).await?;
     Ok(ok())
 }
@@ -224,6 +227,14 @@ fn check_sizes(api: &Api, send: &ApiSend) -> Result<(), Refusal> {
     if send.payload.len() > max { Err(Refusal::TooLong { what: "payload", max }) } else { Ok(()) }
 }
 
+/// About how many bytes a send takes in the shard's queue.
+fn queued_size(send: &ApiSend) -> usize {
+    let names = [&send.channel.id, &send.from, &send.client_msg_no]
+        .into_iter()
+        .chain(send.recipients.iter().flatten());
+    send.payload.len() + names.map(|name| 32 + name.len()).sum::<usize>()
+}
+
 /// Sends; the message's id, of a refused one too, its seq, if it is stored, and what the rules say. An error when the node
 /// could not do it.
 async fn ask(api: &Api, send: ApiSend) -> Result<(i64, u64, Code), Refusal> {
@@ -231,8 +242,11 @@ async fn ask(api: &Api, send: ApiSend) -> Result<(i64, u64, Code), Refusal> {
     let who = send.from.clone();
     let reply = api.node.ask(target, Request::Send(Box::new(send))).await;
     let Reply::Sent { message_id, seq, code } = reply else {
-        return Err(Refusal::by(&reply, ""));
+        return Err(Refusal::of_send(&reply));
     };
+    if code == Code::RateLimit {
+        return Err(Refusal::Rejected(Rejection::Channel));
+    }
     if code == Code::SystemError {
         return Err(Refusal::Failed(Failure::Busy));
     }
@@ -258,7 +272,8 @@ struct BatchJson<'a> {
     reason: Vec<String>,
 }
 
-/// POST /message/sendbatch: one person message per uid. Blank uids are left out.
+/// POST /message/sendbatch: one person message per uid. Blank uids are left out. The call as a whole is rejected
+/// only if flow control rejected every message.
 pub(crate) async fn send_batch(api: &Api, call: &Call) -> ApiResult {
     let body: &SendBatchBody = &call.read()?;
     if is_blank(&body.from_uid) {
@@ -273,22 +288,40 @@ pub(crate) async fn send_batch(api: &Api, call: &Call) -> ApiResult {
     api.settings.check_uid("from_uid", &body.from_uid)?;
     api.settings.check_count("subscribers", body.subscribers.len())?;
     let mut failed = BatchJson::default();
+    let (mut rejection, mut are_all_rejected) = (None, true);
     for window in body.subscribers.chunks(BATCH_WINDOW) {
         let sent = window
             .iter()
             .filter(|uid| !is_blank(uid))
-            .map(|uid| async move { (uid, send_to_person(api, body, uid).await) });
+            .map(|uid| async move { (uid, send_to_person(api, call, body, uid).await) });
         for (uid, outcome) in join_all(sent).await {
+            if let Err(Refusal::Rejected(cause)) = outcome {
+                rejection = Some(cause);
+            } else {
+                are_all_rejected = false;
+            }
             if let Err(refusal) = outcome {
                 failed.fail_uids.push(uid);
                 failed.reason.push(refusal.to_string());
             }
         }
     }
-    Ok(value(&failed))
+    if let Some(rejection) = rejection.filter(|_| are_all_rejected) {
+        return Err(Refusal::Rejected(rejection));
+    }
+    let mut response = value(&failed);
+    if rejection.is_some() {
+        response.headers.insert(RETRY_AFTER, RETRY_SECONDS);
+    }
+    Ok(response)
 }
 
-async fn send_to_person(api: &Api, body: &SendBatchBody, uid: &str) -> Result<(), Refusal> {
+async fn send_to_person(
+    api: &Api,
+    call: &Call,
+    body: &SendBatchBody,
+    uid: &str,
+) -> Result<(), Refusal> {
     check_chars("subscriber", uid, BAD_CHANNEL)?;
     api.settings.check_uid("subscriber", uid)?;
     let channel = send_channel(&body.from_uid, uid, kind::PERSON, body.header.is_command());
@@ -304,6 +337,7 @@ async fn send_to_person(api: &Api, body: &SendBatchBody, uid: &str) -> Result<()
         payload: body.payload.clone(),
     };
     check_sizes(api, &send)?;
+    let _permit = api.admission.admit_batched(call.client, queued_size(&send)).await;
     ask(api, send).await.map(|_| ())
 }
 

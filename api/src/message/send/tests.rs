@@ -245,3 +245,41 @@ fn a_batch_is_a_person_message_each_and_tells_who_got_none() {
     assert_eq!(fixture.post("/message/sendbatch", &body), empty);
     assert_eq!(fixture.asked().len(), 203);
 }
+
+const BATCH: &str =
+    r#"{"header":{"sync_once":1},"from_uid":"a","subscribers":["b","c"],"payload":"YQ=="}"#;
+const THROTTLED: Reply = Reply::Sent { message_id: 3, seq: 0, code: Code::RateLimit };
+
+#[test]
+fn flow_control_rejections_are_retryable_on_every_sending_route() {
+    let check = |route: &str, body: &str, reply: Reply, status: u16| {
+        let response = Fixture::answers(move |_, _| reply.clone()).call("POST", route, body);
+        assert_eq!(response.status, status, "{route} {body}");
+        assert_eq!(response.headers.get(RETRY_AFTER), Some(&RETRY_SECONDS));
+        assert_eq!(response.body, format!(r#"{{"msg":"server is busy","status":{status}}}"#));
+    };
+    let plain = r#"{"channel_id":"g","channel_type":2,"payload":"YQ=="}"#;
+    for (route, body) in
+        [("/message/send", plain), ("/message/send", BATCH), ("/message/sendbatch", BATCH)]
+    {
+        check(route, body, THROTTLED, 429);
+        check(route, body, Reply::Failed(Failure::Busy), 503);
+    }
+    let stream = r#"{"channel_id":"g","channel_type":2,"is_stream":1,"client_msg_no":"n",
+        "event_id":"e","event_type":"stream.delta","payload":"YQ=="}"#;
+    for route in ["/message/send", "/message/event"] {
+        check(route, stream, Reply::Failed(Failure::Busy), 503);
+    }
+}
+
+#[test]
+fn a_batch_that_may_be_stored_in_part_is_not_rejected_as_a_whole() {
+    let stored = Reply::Sent { message_id: 1, seq: 1, code: Code::Success };
+    for other in [stored, Reply::Failed(Failure::Timeout)] {
+        let response =
+            Fixture::replies([THROTTLED, other]).call("POST", "/message/sendbatch", BATCH);
+        assert_eq!(response.status, 200);
+        assert!(response.body.starts_with(br#"{"fail_uids":["b""#));
+        assert!(response.headers.contains_key(RETRY_AFTER));
+    }
+}
