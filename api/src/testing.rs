@@ -23,6 +23,7 @@ use jindou_core::{
     id::{ChannelId, NodeId, ShardAddr, SlotId, Slots},
     message::{Message, SharedMessage},
     request::{Reply, Request, Target},
+    scan::{ScanPage, ScanRows},
 };
 
 use crate::{
@@ -248,6 +249,12 @@ impl Node for Rc<FakeNode> {
     }
 }
 
+/// Every change succeeds, and every stored list is empty.
+pub(crate) fn succeed(_: &Target, request: &Request) -> Reply {
+    let empty = ScanPage { rows: ScanRows::List(Vec::new()), next: None };
+    if matches!(request, Request::Scan(_)) { Reply::Scanned(Box::new(empty)) } else { Reply::Done }
+}
+
 /// An API over a scripted node.
 pub(crate) struct Fixture {
     pub(crate) node: Rc<FakeNode>,
@@ -263,7 +270,7 @@ impl Fixture {
 
     /// Every change succeeds.
     pub(crate) fn agreeable() -> Self {
-        Self::answers(|_, _| Reply::Done)
+        Self::answers(succeed)
     }
 
     /// Nobody may be asked.

@@ -1,17 +1,16 @@
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
-use jindou_core::request::Reply;
 use serde_json::{Value, json};
 
 use crate::{
     cluster::tests as cluster,
     manager::testing::admin_token,
-    testing::{Fixture, fine, seen},
+    testing::{Fixture, fine, seen, succeed},
 };
 
 fn fixture() -> Fixture {
-    Fixture::configured(|_, _| Reply::Done, |node, _| node.cluster = Ok(cluster::three()))
+    Fixture::configured(succeed, |node, _| node.cluster = Ok(cluster::three()))
 }
 
 fn call(fixture: &Fixture, method: &str, target: &str, body: &str) -> (u16, String) {

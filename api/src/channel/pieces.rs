@@ -1,18 +1,22 @@
 //! Long lists of users reach their channel in pieces: whoever shares its shard waits for one of them, not for the
 //! whole list. A call that fails in between has done a part; done again, it does the rest.
 
+use bytes::Bytes;
 use jindou_core::{
-    channel_info::{ChannelInfo, List, ListChange},
+    channel_info::{ChannelInfo, List, ListChange, kind},
     id::{ChannelId, Name},
-    request::{Reply, Request, Target},
+    import::Import,
+    map::Set,
+    request::{Failure, Reply, Request, Target},
+    scan::{Scan, ScanOf, ScanPage, ScanRows},
 };
 
 use crate::api::Api;
 
-/// Users in one piece, at least.
-const PIECE_MIN: usize = 1_000;
-/// Pieces of one call: it has to end in time, however long its list is.
-const COUNT_MAX: usize = 16;
+/// Uids that one entry adds or removes.
+const PIECE_MAX: usize = 1_000;
+/// A replacement of up to this many uids ends with one atomic entry, so that the last of concurrent calls wins.
+const ATOMIC_MAX: usize = 10_000;
 
 /// Writes flags, if there are any, and new members. With `reset` they are the only ones: the others go last.
 pub(super) async fn write_channel(
@@ -21,51 +25,143 @@ pub(super) async fn write_channel(
     mut info: Option<ChannelInfo>,
     (reset, members): (bool, Vec<Name>),
 ) -> Reply {
-    let until_ms = api.until_ms();
-    let write = |info, reset, members| {
-        let channel = channel.clone();
-        let target = Target::Id(channel.id.clone());
-        api.node.ask_by(until_ms, target, Request::WriteChannel { channel, info, reset, members })
+    let mut update = Update::new(api, channel, List::Members);
+    let mut request = |reset, members| Request::WriteChannel {
+        channel: channel.clone(),
+        info: info.take(),
+        reset,
+        members,
     };
-    if members.len() <= PIECE_MIN {
-        return write(info, reset, members).await;
-    }
-    for piece in pieces(&members) {
-        let reply = write(info.take(), false, piece.to_vec()).await;
-        if reply != Reply::Done {
-            return reply;
-        }
-    }
-    if reset { write(None, true, members).await } else { Reply::Done }
+    let result = if reset {
+        update.replace(members, request).await
+    } else {
+        update.write_pieces(&members, |piece| request(false, piece)).await
+    };
+    result.map_or_else(Reply::Failed, |()| Reply::Done)
 }
 
-/// Changes a list. Only what can be done bit by bit comes in pieces.
+/// Changes a list.
 pub(super) async fn change_list(
     api: &Api,
     channel: &ChannelId,
     (list, change): (List, ListChange),
     uids: Vec<Name>,
 ) -> Reply {
-    let until_ms = api.until_ms();
-    let ask = |uids| {
-        let channel = channel.clone();
-        let target = Target::Id(channel.id.clone());
-        api.node.ask_by(until_ms, target, Request::ChangeList { channel, list, change, uids })
-    };
-    if uids.len() <= PIECE_MIN || matches!(change, ListChange::Set | ListChange::Clear) {
-        return ask(uids).await;
-    }
-    for piece in pieces(&uids) {
-        let reply = ask(piece.to_vec()).await;
-        if reply != Reply::Done {
-            return reply;
+    let mut update = Update::new(api, channel, list);
+    let request =
+        |change, uids| Request::ChangeList { channel: channel.clone(), list, change, uids };
+    let replacement = |is_whole, uids| {
+        if is_whole {
+            request(change, uids)
+        } else if list == List::Allow && channel.kind == kind::PERSON {
+            // `Add` would open conversations here, which `Set` does not.
+            Request::Import(Box::new(Import::List { channel: channel.clone(), list, uids }))
+        } else {
+            request(ListChange::Add, uids)
         }
-    }
-    Reply::Done
+    };
+    let result = match change {
+        ListChange::Add | ListChange::Remove => {
+            update.write_pieces(&uids, |piece| request(change, piece)).await
+        }
+        // An empty allow list admits every member; a half-emptied one would reject some.
+        ListChange::Set | ListChange::Clear if list == List::Allow && uids.is_empty() => {
+            update.write(request(change, uids)).await
+        }
+        ListChange::Set | ListChange::Clear => update.replace(uids, replacement).await,
+    };
+    result.map_or_else(Reply::Failed, |()| Reply::Done)
 }
 
-fn pieces(uids: &[Name]) -> impl Iterator<Item = &[Name]> {
-    uids.chunks(uids.len().div_ceil(COUNT_MAX).max(PIECE_MIN))
+/// The requests of one call, one at a time.
+struct Update<'a> {
+    api: &'a Api,
+    channel: &'a ChannelId,
+    list: List,
+    /// Extended whenever the call makes progress.
+    deadline_ms: u64,
+    has_written: bool,
+}
+
+impl<'a> Update<'a> {
+    fn new(api: &'a Api, channel: &'a ChannelId, list: List) -> Self {
+        Self { api, channel, list, deadline_ms: api.until_ms(), has_written: false }
+    }
+
+    /// Makes `uids` the whole list. `request(true, _)` replaces the list in one entry, `request(false, _)` adds to
+    /// it. Uids that stay are on the list throughout.
+    async fn replace(
+        &mut self,
+        uids: Vec<Name>,
+        mut request: impl FnMut(bool, Vec<Name>) -> Request,
+    ) -> Result<(), Failure> {
+        if uids.len() > PIECE_MAX || self.page(None).await?.1.is_some() {
+            self.write_pieces(&uids, |piece| request(false, piece)).await?;
+            self.remove_all_except(&uids).await?;
+        }
+        if uids.len() <= ATOMIC_MAX {
+            self.write(request(true, uids)).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_all_except(&mut self, kept: &[Name]) -> Result<(), Failure> {
+        let kept: Set<&Name> = kept.iter().collect();
+        let mut after = None;
+        loop {
+            let (mut uids, next) = self.page(after).await?;
+            self.deadline_ms = self.api.until_ms();
+            uids.retain(|uid| !kept.contains(uid));
+            if !uids.is_empty() {
+                let (channel, list) = (self.channel.clone(), self.list);
+                self.write(Request::ChangeList { channel, list, change: ListChange::Remove, uids })
+                    .await?;
+            }
+            if next.is_none() {
+                return Ok(());
+            }
+            after = next;
+        }
+    }
+
+    /// One page of the stored list, and the cursor of the next.
+    async fn page(&self, after: Option<Bytes>) -> Result<(Vec<Name>, Option<Bytes>), Failure> {
+        let slot = self.api.node.slot_of(&self.channel.id);
+        let what = ScanOf::List { channel: self.channel.clone(), list: self.list };
+        let scan = Scan { slot, what, after, count_max: PIECE_MAX };
+        if let Reply::Scanned(page) = self.request(Request::Scan(Box::new(scan))).await?
+            && let ScanPage { rows: ScanRows::List(rows), next } = *page
+        {
+            return Ok((rows.into_iter().map(|(uid, _)| uid).collect(), next));
+        }
+        Err(Failure::Storage)
+    }
+
+    /// Writes at least one request: it may carry the channel's flags.
+    async fn write_pieces(
+        &mut self,
+        uids: &[Name],
+        mut request: impl FnMut(Vec<Name>) -> Request,
+    ) -> Result<(), Failure> {
+        for piece in uids.chunks(PIECE_MAX).chain(uids.is_empty().then_some(uids)) {
+            self.write(request(piece.to_vec())).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, request: Request) -> Result<(), Failure> {
+        self.request(request).await?;
+        (self.deadline_ms, self.has_written) = (self.api.until_ms(), true);
+        Ok(())
+    }
+
+    async fn request(&self, request: Request) -> Result<Reply, Failure> {
+        let target = Target::Id(self.channel.id.clone());
+        let reply = self.api.node.ask_by(self.deadline_ms, target, request).await;
+        let Reply::Failed(failure) = reply else { return Ok(reply) };
+        let claims_no_change = matches!(failure, Failure::Busy | Failure::NoLeader);
+        Err(if claims_no_change && self.has_written { Failure::Timeout } else { failure })
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 use jindou_core::request::Failure;
 
 use super::*;
-use crate::testing::{Fixture, err, fine};
+use crate::testing::{Fixture, err, fine, succeed};
 
 #[test]
 fn members_are_refused_with_the_recorded_texts() {
@@ -171,12 +171,9 @@ fn the_allow_list_is_read_as_objects() {
 
 #[test]
 fn a_request_names_no_more_uids_than_allowed() {
-    let fixture = Fixture::configured(
-        |_, _| Reply::Done,
-        |_, settings| {
-            settings.uids_per_request_max = 2;
-        },
-    );
+    let fixture = Fixture::configured(succeed, |_, settings| {
+        settings.uids_per_request_max = 2;
+    });
     let group = |list: &str, count: usize| {
         let uids = vec![r#""u""#; count].join(",");
         format!(r#"{{"channel_id":"g","channel_type":2,"{list}":[{uids}]}}"#)

@@ -1,5 +1,3 @@
-use jindou_core::request::Failure;
-
 use super::*;
 use crate::testing::{Fixture, err, fine};
 
@@ -10,7 +8,7 @@ fn asked(fixture: &Fixture) -> Vec<(bool, bool, usize)> {
         let count = text.matches("\"u").count();
         (text.contains("info: Some"), text.contains("reset: true"), count)
     };
-    asked.iter().map(row).collect()
+    asked.iter().filter(|(_, text)| !text.starts_with("Scan")).map(row).collect()
 }
 
 fn body(count: usize, reset: u8) -> String {
@@ -38,23 +36,54 @@ fn thousands_of_members_come_in_pieces_and_the_others_go_last() {
 }
 
 #[test]
-fn a_very_long_list_comes_in_larger_pieces() {
-    let fixture = Fixture::agreeable();
-    assert_eq!(fixture.post("/channel/subscriber_add", &body(40_000, 0)), fine());
-    assert_eq!(asked(&fixture), [(false, false, 2_500); 16]);
+fn no_request_carries_a_very_long_list() {
+    for route in ["/channel/subscriber_add", "/channel/blacklist_set", "/tmpchannel/subscriber_set"]
+    {
+        let fixture = Fixture::agreeable();
+        assert_eq!(fixture.post(route, &body(20_000, 1)), fine());
+        assert_eq!(asked(&fixture), [(false, false, 1_000); 20]);
+    }
+}
+
+/// Every list has two pages, `u0` to `u1499`.
+fn with_long_lists() -> Fixture {
+    Fixture::answers(|_, request| {
+        let Request::Scan(scan) = request else { return Reply::Done };
+        let (range, next) = if scan.after.is_none() {
+            (0..1_000, Some(Bytes::new()))
+        } else {
+            (1_000..1_500, None)
+        };
+        let rows = ScanRows::List(range.map(|n| (format!("u{n}").into(), 0)).collect());
+        Reply::Scanned(Box::new(ScanPage { rows, next }))
+    })
 }
 
 #[test]
-fn a_deny_list_is_replaced_as_a_whole() {
-    let fixture = Fixture::agreeable();
-    assert_eq!(fixture.post("/channel/blacklist_set", &body(1_001, 0)), fine());
-    assert_eq!(asked(&fixture).len(), 1);
+fn a_long_list_is_emptied_page_by_page() {
+    let counts = |route: &str, body: &str| {
+        let fixture = with_long_lists();
+        assert_eq!(fixture.post(route, body), fine());
+        asked(&fixture).into_iter().map(|(_, _, count)| count).collect::<Vec<_>>()
+    };
+    assert_eq!(counts("/channel", &body(10, 1)), [10, 990, 500, 10]);
+    assert_eq!(counts("/channel/subscriber_remove_all", &body(0, 0)), [0, 1_000, 500, 0]);
+    assert_eq!(counts("/channel/whitelist_remove_all", &body(0, 0)), [0], "atomic");
 }
 
 #[test]
-fn a_piece_that_fails_ends_the_call() {
-    let replies = [Reply::Done, Reply::Failed(Failure::Timeout)];
-    let fixture = Fixture::replies(replies);
-    let answer = fixture.post("/channel/subscriber_add", &body(3_000, 0));
-    assert_eq!(answer, err("context deadline exceeded"));
+fn replacing_a_personal_allow_list_opens_no_conversations() {
+    let fixture = with_long_lists();
+    let body = r#"{"channel_id":"ann","channel_type":1,"uids":["bob"]}"#;
+    assert_eq!(fixture.post("/channel/whitelist_set", body), fine());
+    assert!(fixture.asked().iter().all(|(_, text)| !text.contains("change: Add")));
+}
+
+#[test]
+fn a_failure_after_the_first_piece_reports_an_unknown_outcome() {
+    for failure in [Failure::Timeout, Failure::Busy, Failure::NoLeader] {
+        let fixture = Fixture::replies([Reply::Done, Reply::Failed(failure)]);
+        let answer = fixture.post("/channel/subscriber_add", &body(3_000, 0));
+        assert_eq!(answer, err("context deadline exceeded"));
+    }
 }
