@@ -4,7 +4,7 @@ use super::channel::Channel;
 use crate::{id::Name, map::Set};
 
 /// Rows that one command makes, and bytes of their uids.
-const OPENED_COUNT_MAX: usize = 10_000;
+const OPENED_COUNT_MAX: usize = 4_000;
 const OPENED_SIZE_MAX: usize = 512 << 10;
 
 /// Which recipients of a channel have no cursor in its commands, as far as its leader knows.
@@ -57,14 +57,7 @@ impl Channel {
         };
         let opens_sender = cursors.missing.contains(sender) && cursors.left.insert(sender.clone());
         let missing = cursors.missing.iter().filter(|uid| !(opens_sender && *uid == sender));
-        let mut size = 0;
-        let fitting = missing.take(OPENED_COUNT_MAX).take_while(|uid| {
-            size += uid.len();
-            size <= OPENED_SIZE_MAX.max(uid.len())
-        });
-        let mut uids: Vec<Name> = fitting.cloned().collect();
-        uids.sort_unstable();
-        Needed { uids, opens_sender }
+        Needed { uids: next_batch(missing), opens_sender }
     }
 
     /// These get their rows.
@@ -86,6 +79,9 @@ impl Channel {
             for uid in opened.iter().filter(|_| is_done) {
                 cursors.leave(uid);
             }
+            if cursors.missing.len() <= OPENED_COUNT_MAX {
+                cursors.missing.shrink_to_fit();
+            }
         }
     }
 }
@@ -96,14 +92,35 @@ impl MissingCursors {
         if self.missing.len() <= self.left.len() {
             return Vec::new();
         }
-        let late = self.missing.iter().filter(|uid| !self.left.contains(*uid));
-        let mut uids: Vec<Name> = late.take(OPENED_COUNT_MAX).cloned().collect();
-        uids.sort_unstable();
-        uids
+        next_batch(self.missing.iter().filter(|uid| !self.left.contains(*uid)))
     }
 
     /// Asked again, the sender's cursor must be left to the entry once more.
     pub(crate) fn ask_again(&mut self, sender: &Name) {
         self.left.swap_remove(sender);
+    }
+}
+
+/// As many of the uids as one entry takes, sorted.
+fn next_batch<'a>(uids: impl Iterator<Item = &'a Name>) -> Vec<Name> {
+    let mut size = 0;
+    let fitting = uids.take(OPENED_COUNT_MAX).take_while(|uid| {
+        size += uid.len();
+        size <= OPENED_SIZE_MAX.max(uid.len())
+    });
+    let mut batch: Vec<Name> = fitting.cloned().collect();
+    batch.sort_unstable();
+    batch
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursors_of_late_members_are_limited_in_bytes() {
+        let mut cursors = MissingCursors::default();
+        (0..200).for_each(|n| cursors.join(format!("{n:4096}").into()));
+        assert_eq!(cursors.late().len(), OPENED_SIZE_MAX / 4_096);
     }
 }
