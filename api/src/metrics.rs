@@ -6,6 +6,7 @@
 //! series per shard; of the cluster, one per other node or one for all shards.
 
 mod cluster;
+mod flow;
 mod hooks;
 mod refusals;
 
@@ -20,8 +21,8 @@ use crate::{
     api::Api,
     figures::ClusterFigures,
     http::HttpResponse,
-    manager::Attempts,
     node::{Io, Process},
+    settings::ApiSettings,
     varz,
 };
 
@@ -265,8 +266,7 @@ pub(crate) async fn metrics(api: &Api) -> HttpResponse {
         Err(text) => return HttpResponse::text(StatusCode::SERVICE_UNAVAILABLE, TEXT, text),
     };
     let (io, process) = (api.node.io(), api.node.process());
-    let attempts = &api.settings.login.attempts;
-    match render(&shards, &figures, &io, &process, attempts, &api.settings.version.version) {
+    match render(&shards, &figures, &io, &process, &api.settings) {
         Ok(text) => HttpResponse::text(StatusCode::OK, TEXT, text),
         Err(error) => {
             HttpResponse::text(StatusCode::INTERNAL_SERVER_ERROR, TEXT, error.to_string())
@@ -279,9 +279,9 @@ fn render(
     figures: &ClusterFigures,
     io: &[Io],
     process: &Process,
-    attempts: &Attempts,
-    version: &str,
+    settings: &ApiSettings,
 ) -> prometheus::Result<Vec<u8>> {
+    let (attempts, version) = (&settings.login.attempts, &settings.version.version);
     let page = Page { registry: Registry::new() };
     for (name, kind, value, help) in V2 {
         page.put(v2(name, help), *kind, shards.iter().map(value).sum())?;
@@ -318,6 +318,7 @@ fn render(
         page.put(Opts::new(name, help), Counter, value)?;
     }
     refusals::put(&page, shards, attempts)?;
+    flow::put(&page, shards, io, settings)?;
     hooks::put(&page, shards)?;
     let (logins_failed, logins_limited) = attempts.counts();
     let logins = [

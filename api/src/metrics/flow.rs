@@ -1,0 +1,81 @@
+//! Flow control metrics: backlog, throttling and the use of the memory budget.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use jindou_core::{budget::Queue, request::Vars};
+use prometheus::Opts;
+
+use super::{
+    Kind::{self, Counter, Gauge},
+    OfShards, Page,
+};
+use crate::{node::Io, settings::ApiSettings};
+
+const BY_SHARD: &[(&str, Kind, OfShards, &str)] = &[
+    (
+        "jindou_flow_channels_throttled",
+        Gauge,
+        |v| v.flow.channels_throttled,
+        "Channels whose senders were recently delayed or rejected.",
+    ),
+    (
+        "jindou_flow_sends_delayed_total",
+        Counter,
+        |v| v.flow.sends_delayed,
+        "Sends that waited for their channel's window.",
+    ),
+    (
+        "jindou_flow_read_pauses_total",
+        Counter,
+        |v| v.flow.read_pauses,
+        "Times that backpressure paused reading a connection.",
+    ),
+    (
+        "jindou_flow_credit_waits_total",
+        Counter,
+        |v| v.flow.credit_waits,
+        "Delivery batches that waited for link credit.",
+    ),
+];
+
+pub(super) fn put(
+    page: &Page,
+    shards: &[Vars],
+    io: &[Io],
+    settings: &ApiSettings,
+) -> prometheus::Result<()> {
+    for (name, kind, value, help) in BY_SHARD {
+        page.put_by_shard(name, *kind, help, shards.iter().map(value))?;
+    }
+    for (by, count) in [
+        ("channel", shards.iter().map(|vars| vars.flow.rejected_by_channel).sum()),
+        ("budget", shards.iter().map(|vars| vars.flow.rejected_by_budget).sum()),
+        ("http", settings.admission_timeouts.load(Ordering::Relaxed)),
+    ] {
+        let opts = Opts::new("jindou_flow_rejected_total", "Sends rejected by flow control.");
+        page.put(opts.const_label("by", by), Counter, count)?;
+    }
+    for (shard, (vars, io)) in shards.iter().zip(io).enumerate() {
+        let opts = |name, help| Opts::new(name, help).const_label("shard", shard.to_string());
+        let age = opts("jindou_flow_backlog_age_seconds", "Age of the oldest pending fan-out.");
+        page.put_float(age, Gauge, Duration::from_millis(vars.flow.backlog_age_ms).as_secs_f64())?;
+        let mut usage = vars.flow.usage;
+        usage.set(Queue::ClientOutput, io.output_size.try_into().unwrap_or(usize::MAX));
+        for (opts, sizes) in [
+            (opts("jindou_queue_bytes", "Bytes in a queue."), usage),
+            (
+                opts("jindou_queue_limit_bytes", "Bytes that a queue may hold."),
+                settings.queue_limits,
+            ),
+        ] {
+            for queue in Queue::ALL {
+                page.put(
+                    opts.clone().const_label("queue", queue.name()),
+                    Gauge,
+                    sizes.get(queue) as u64,
+                )?;
+            }
+        }
+    }
+    Ok(())
+}
