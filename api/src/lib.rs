@@ -68,7 +68,9 @@ pub use self::{
     http::{HttpRequest, HttpResponse},
     json::fuzz_body,
     manager::{Attempts, LoginSettings, ManagerUser, Right},
-    node::{Check, Fault, Health, Io, Node, PluginFigures, Process, Warning, WebhookFigures},
+    node::{
+        Check, Fault, Health, Histogram, Io, Node, PluginFigures, Process, Warning, WebhookFigures,
+    },
     plugin::{
         host::{
             PluginAnswer, PluginAsk, PluginCall, PluginFault, PluginField, PluginInfo, PluginLine,

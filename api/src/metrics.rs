@@ -9,6 +9,7 @@ mod cluster;
 mod flow;
 mod hooks;
 mod refusals;
+mod turns;
 
 use http::{HeaderValue, StatusCode};
 use jindou_core::request::Vars;
@@ -379,7 +380,9 @@ fn render(
         Gauge,
         1,
     )?;
-    page.text()
+    let mut text = page.text()?;
+    TextEncoder::new().encode(turns::family(io).as_slice(), &mut text)?;
+    Ok(text)
 }
 
 /// Names that exporters of every language share, and two of Go's that dashboards of v2 show.

@@ -266,7 +266,7 @@ pub struct PluginFigures {
 }
 
 /// What a shard has counted about its sockets and rings since the start. Gauges stand for now.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Io {
     pub accepted: u64,
     /// Connections refused at accept, because a bound was reached.
@@ -289,6 +289,7 @@ pub struct Io {
     pub output_size: u64,
     /// Turns of the loop.
     pub turns: u64,
+    pub turn_durations: Histogram,
     /// Times that another thread woke the parked shard.
     pub wakeups: u64,
     /// Times that clients were left alone for a moment.
@@ -305,6 +306,8 @@ pub struct Io {
     pub link_bytes_in: u64,
     /// Bytes to other nodes.
     pub link_bytes_out: u64,
+    /// Gauge: bytes that wait for other nodes.
+    pub link_output_size: u64,
     /// Frames from other nodes, of any kind.
     pub link_frames_in: u64,
     /// Frames to other nodes, of any kind.
@@ -319,4 +322,13 @@ pub struct Io {
     pub raft_bytes_out: u64,
     /// Links of other nodes that were refused.
     pub link_refusals: u64,
+}
+
+/// A histogram of durations.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Histogram {
+    /// Upper bounds in microseconds, with cumulative counts.
+    pub buckets: Vec<(u64, u64)>,
+    pub count: u64,
+    pub sum_us: u64,
 }

@@ -11,8 +11,8 @@ use std::{
 use bytes::Bytes;
 use http::StatusCode;
 use jindou_api::{
-    Api, ClusterChange, ClusterFigures, ClusterView, Health, InstallStep, Io, LogPage, LogQuery,
-    Node, PastQuery, PluginAnswer, PluginAsk, PluginCall, PluginReply, Process, Recovery,
+    Api, ClusterChange, ClusterFigures, ClusterView, Health, Histogram, InstallStep, Io, LogPage,
+    LogQuery, Node, PastQuery, PluginAnswer, PluginAsk, PluginCall, PluginReply, Process, Recovery,
     ReplicaView, Secret, Series, Warning,
 };
 use jindou_cluster::{AsyncRuntime as _, Runtime};
@@ -239,6 +239,11 @@ fn io(counters: &Counters) -> Io {
         writes: counters.writes.get(),
         output_size: counters.output_size.get(),
         turns: counters.turns.get(),
+        turn_durations: Histogram {
+            buckets: counters.turn_durations.cumulative().collect(),
+            count: counters.turn_durations.count(),
+            sum_us: counters.turn_durations.sum_us(),
+        },
         wakeups: counters.wakeups.get(),
         pauses: counters.pauses.get(),
         envelopes: counters.envelopes_out.get(),
@@ -248,6 +253,7 @@ fn io(counters: &Counters) -> Io {
         http_requests: counters.http_requests.get(),
         link_bytes_in: counters.link_bytes_in.get(),
         link_bytes_out: counters.link_bytes_out.get(),
+        link_output_size: counters.link_output_size.get(),
         link_frames_in: counters.link_frames_in.get(),
         link_frames_out: counters.link_frames_out.get(),
         raft_frames_in: counters.link_raft_frames_in.get(),

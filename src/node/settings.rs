@@ -133,6 +133,7 @@ pub(super) fn per_address(config: &Config) -> PerAddress {
 pub(super) fn net(config: &Config) -> NetSettings {
     let limits = &config.limits;
     NetSettings {
+        budget: limits.budget,
         output_size_max: limits.connection_output_max,
         output_total_size_max: limits.output_total_max / usize::from(shard_count(config)),
         drain_ms: ms(StopTimes::within(limits.drain_time_max).drain),

@@ -61,6 +61,7 @@ pub(super) fn put(
         page.put_float(age, Gauge, Duration::from_millis(vars.flow.backlog_age_ms).as_secs_f64())?;
         let mut usage = vars.flow.usage;
         usage.set(Queue::ClientOutput, io.output_size.try_into().unwrap_or(usize::MAX));
+        usage.set(Queue::LinkOutput, io.link_output_size.try_into().unwrap_or(usize::MAX));
         for (opts, sizes) in [
             (opts("jindou_queue_bytes", "Bytes in a queue."), usage),
             (
