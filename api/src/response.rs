@@ -225,6 +225,7 @@ pub(crate) fn done(reply: &Reply, storage: &'static str) -> ApiResult {
         | Reply::Scanned(_)
         | Reply::CommandPositions(_)
         | Reply::Busiest(_)
+        | Reply::Throttled(_)
         | Reply::Unread(_)
         | Reply::Untold { .. }
         | Reply::Failed(_) => Err(Refusal::by(reply, storage)),

@@ -172,6 +172,7 @@ fn needed_by_api(request: &Request) -> u64 {
         | Request::Unread { .. }
         | Request::KeepUnread { .. }
         | Request::Untold { .. } => 2,
+        Request::Throttled => NODE_LOCAL,
         Request::Scan(scan) => match scan.what {
             ScanOf::List { .. }
             | ScanOf::Channels { .. }
@@ -224,6 +225,7 @@ fn needed_by_reply(reply: &Reply) -> u64 {
         | Reply::Busiest(_)
         | Reply::Unread(_)
         | Reply::Untold { .. } => 2,
+        Reply::Throttled(_) => NODE_LOCAL,
         Reply::Failed(failure) => match failure {
             Failure::Timeout
             | Failure::NoLeader

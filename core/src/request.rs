@@ -314,6 +314,8 @@ pub enum Request {
         /// The lowest number of an event.
         first: u64,
     },
+    /// Each shard of this node → [`Reply::Throttled`].
+    Throttled,
 }
 
 /// A key of the cluster's own state and what it becomes.
@@ -368,6 +370,7 @@ impl Request {
             | Self::EndConnection { .. }
             | Self::Vars
             | Self::Busiest
+            | Self::Throttled
             | Self::TrySend { .. }
             | Self::Untold { .. }
             | Self::CommandConversations { .. }

@@ -11,6 +11,7 @@
     reason = "a test stops at the first surprise"
 )]
 
+mod backpressure;
 mod browser;
 mod burst;
 mod closed;

@@ -13,6 +13,7 @@ use super::socket::dial;
 #[derive(Debug)]
 pub struct Reply {
     pub status: u16,
+    pub retry_after: Option<String>,
     pub body: Vec<u8>,
 }
 
@@ -78,7 +79,7 @@ fn parse(raw: &[u8]) -> Option<Reply> {
         None if header("transfer-encoding").as_deref() == Some("chunked") => join_chunks(rest)?,
         None => rest.to_vec(),
     };
-    Some(Reply { status, body })
+    Some(Reply { status, retry_after: header("retry-after"), body })
 }
 
 fn join_chunks(mut rest: &[u8]) -> Option<Vec<u8>> {

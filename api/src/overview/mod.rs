@@ -10,7 +10,7 @@ use futures::future::join;
 use serde::Serialize;
 
 pub(crate) use self::status::Status;
-use self::status::{Disk, Hot};
+use self::status::{Disk, Hot, Throttled};
 use crate::{
     api::Api,
     audit::EntryJson,
@@ -23,6 +23,7 @@ use crate::{
 /// Rows of the lists.
 const FAILURES_MAX: usize = 20;
 const HOT_MAX: usize = 10;
+const THROTTLED_MAX: usize = 10;
 const CHANGES_MAX: usize = 5;
 
 #[derive(Serialize)]
@@ -33,6 +34,7 @@ struct OverviewJson<'a> {
     nodes: Vec<NodeJson>,
     failures: Vec<WarningJson>,
     hot: Vec<Hot>,
+    throttled: Vec<&'a Throttled>,
     /// What operators did last; empty when group 0 does not answer.
     changes: Vec<EntryJson>,
     errors: Vec<NodeError>,
@@ -119,6 +121,7 @@ pub(crate) async fn overview(api: &Api) -> ApiResult {
         nodes,
         failures: failures(&all),
         hot: hot(&all),
+        throttled: throttled(&all),
         changes: changes.map(|(acts, _)| acts).unwrap_or_default(),
         errors,
     }))
@@ -219,6 +222,14 @@ fn hot(all: &Statuses) -> Vec<Hot> {
     hot.sort_by(|a, b| b.messages_per_s.total_cmp(&a.messages_per_s));
     hot.truncate(HOT_MAX);
     hot
+}
+
+/// The throttled channels of the cluster, oldest backlog first.
+fn throttled(all: &Statuses) -> Vec<&Throttled> {
+    let mut throttled: Vec<_> = all.values().flat_map(|status| &status.throttled).collect();
+    throttled.sort_by_key(|channel| Reverse(channel.backlog_age_ms));
+    throttled.truncate(THROTTLED_MAX);
+    throttled
 }
 
 #[cfg(test)]

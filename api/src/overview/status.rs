@@ -1,6 +1,6 @@
 //! What a node says of itself on the first page of the manager.
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use jindou_core::{
     id::{NodeId, ShardId},
     request::{Reply, Request, Target},
@@ -39,6 +39,7 @@ pub(crate) struct Status {
     pub(super) cpu_percent: f64,
     pub(super) failures: Vec<Warning>,
     pub(super) hot: Vec<Hot>,
+    pub(super) throttled: Vec<Throttled>,
 }
 
 /// Another node, as this one sees it.
@@ -81,6 +82,15 @@ pub(super) struct Hot {
     pub(super) node_id: String,
 }
 
+/// A channel whose senders are being delayed or rejected.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Throttled {
+    pub(super) channel_id: String,
+    pub(super) channel_type: u8,
+    pub(super) backlog_age_ms: u64,
+    pub(super) node_id: String,
+}
+
 /// Seconds over which the shards count the messages of channels.
 const COUNTED_S: f64 = 10.0;
 
@@ -88,7 +98,7 @@ impl Api {
     /// What this node says of itself.
     pub(crate) async fn own_status(&self) -> Result<Status, String> {
         let figures = self.node.figures().await?;
-        let hot = self.own_hot().await;
+        let (hot, throttled) = join(self.own_hot(), self.own_throttled()).await;
         let (groups, process) = (&figures.groups, self.node.process());
         let (samples, now) = (&self.settings.samples, self.node.now());
         let now_s = now.unix_ms.div_euclid(1000);
@@ -133,7 +143,24 @@ impl Api {
             cpu_percent: process.cpu_percent,
             failures: self.node.failures(),
             hot,
+            throttled,
         })
+    }
+
+    /// The throttled channels that this node leads.
+    async fn own_throttled(&self) -> Vec<Throttled> {
+        let requests = (0..self.node.shards())
+            .map(|shard| self.node.ask(Target::Shard(ShardId(shard)), Request::Throttled));
+        let channels = join_all(requests).await.into_iter().flat_map(|reply| {
+            if let Reply::Throttled(channels) = reply { channels } else { Vec::new() }
+        });
+        let throttled = channels.map(|(channel, backlog_age_ms)| Throttled {
+            channel_id: channel.id.to_string(),
+            channel_type: channel.kind,
+            backlog_age_ms,
+            node_id: self.settings.node.0.to_string(),
+        });
+        throttled.collect()
     }
 
     /// The busiest channels that this node leads.

@@ -30,6 +30,7 @@ fn fixture(configure: impl FnOnce(&mut Status)) -> Fixture {
     Fixture::configured(
         |_, request| match request {
             Request::Busiest => Reply::Busiest(vec![(ChannelId::new("g", 2), 50)]),
+            Request::Throttled => Reply::Throttled(vec![(ChannelId::new("g", 2), 300)]),
             Request::ReadClusterKeys { .. } => Reply::ClusterKeys(Vec::new()),
             _ => Reply::Done,
         },
@@ -123,4 +124,16 @@ fn who_lost_a_node_last_knows_when_it_went() {
     assert_eq!(away_since([seen(true, 10), seen(false, 12)]), Some(10), "one began later");
     assert_eq!(away_since([seen(true, 10), seen(true, 11)]), Some(11), "one lost its link before");
     assert_eq!(away_since([seen(false, 9), seen(false, 12)]), Some(9), "both began later");
+}
+
+#[test]
+fn throttled_channels_of_all_nodes_are_listed_by_backlog_age() {
+    let remote =
+        json!({"channel_id": "room", "channel_type": 9, "backlog_age_ms": 900, "node_id": "1002"});
+    let local =
+        json!({"channel_id": "g", "channel_type": 2, "backlog_age_ms": 300, "node_id": "1001"});
+    let answer = overview(&fixture(|status| {
+        status.throttled = vec![serde_json::from_value(remote.clone()).unwrap()]
+    }));
+    assert_eq!([&answer["throttled"][0], &answer["throttled"][1]], [&remote, &local]);
 }

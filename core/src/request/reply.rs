@@ -110,4 +110,6 @@ pub enum Reply {
         /// Where the next page begins ([`Request::Untold`](super::Request::Untold)); `None`: there is none.
         next: Option<u64>,
     },
+    /// Throttled channels of the slots led there, with the age of their delivery backlog in ms.
+    Throttled(Vec<(ChannelId, u64)>),
 }

@@ -234,6 +234,10 @@ impl Shard {
                 let read = Read::Notices { first, count_max: UNTOLD_COUNT_MAX, contents: false };
                 self.read_for(caller, slot, read);
             }
+            Request::Throttled => {
+                let throttled = ctx.flow.throttled(ctx.now.mono_ms);
+                ctx.reply(caller, Reply::Throttled(throttled));
+            }
             Request::Busiest => {
                 let busiest = ctx.busiest.shown(ctx.now.mono_ms);
                 ctx.reply(caller, Reply::Busiest(busiest));

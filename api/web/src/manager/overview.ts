@@ -34,6 +34,7 @@ export type NodeRow = Partial<Own> & {
 
 export type Failure = { node_id: string; time: number; level: 'warn' | 'error'; text: string; count: number };
 export type Hot = { channel_id: string; channel_type: number; messages_per_s: number; node_id: string };
+export type Throttled = { channel_id: string; channel_type: number; backlog_age_ms: number; node_id: string };
 
 export type Overview = {
   time: number;
@@ -42,6 +43,8 @@ export type Overview = {
   nodes: NodeRow[];
   failures: Failure[];
   hot: Hot[];
+  /** Absent when a node of an older release responds. */
+  throttled?: Throttled[];
   changes: AuditRow[];
   errors: unknown[];
 };

@@ -3,7 +3,7 @@
 import type { ComponentChildren } from 'preact';
 import { useMemo } from 'preact/hooks';
 import { useAsk } from '../ask';
-import { type Failure, type Hot, type NodeRow, type Overview, useOverview } from '../overview';
+import { type Failure, type Hot, type NodeRow, type Overview, type Throttled, useOverview } from '../overview';
 import { bytes, count, fullMoment, microseconds, moment, NONE, percent, span } from '../format';
 import { nodes } from '../nodes';
 import { at } from '../router';
@@ -23,7 +23,7 @@ const FREE_MIN = 0.1;
 type Finding = { is: 'bad' | 'busy'; text: ComponentChildren };
 
 /** What is not as it should be, the worst first. */
-function findings({ slots, nodes }: Overview): Finding[] {
+function findings({ slots, nodes, throttled }: Overview): Finding[] {
   const found: Finding[] = [];
   const add = (is: Finding['is'], text: ComponentChildren) => found.push({ is, text });
   const unled = slots.count - slots.led;
@@ -41,6 +41,7 @@ function findings({ slots, nodes }: Overview): Finding[] {
     if (disk.full_in_s !== null && disk.full_in_s < FULL_SOON_S) add('bad', t('The disk of node {0} is full in {1}.', id, span(disk.full_in_s)));
     else if (disk.free / disk.size < FREE_MIN) add('busy', t('The disk of node {0} has {1} left.', id, bytes(disk.free)));
   }
+  if (throttled?.[0]) add('busy', t('Channel {0} is throttled: its senders are slowed or rejected.', throttled[0].channel_id));
   if (slots.moving > 0) add('busy', t('{0} slots are moving.', slots.moving));
   return found;
 }
@@ -192,6 +193,26 @@ function Failures({ failures }: { failures: Failure[] }) {
   );
 }
 
+function channelLink(channel_id: string, channel_type: number) {
+  return <a href={at('/data/channel', { channel_id, channel_type, open: `${channel_type}/${channel_id}` })}>{channel_id}</a>;
+}
+
+function ThrottledChannels({ channels }: { channels: Throttled[] }) {
+  return (
+    <section class="block">
+      <h2>{t('Throttled channels')}</h2>
+      <ol class="throttled">
+        {channels.map(({ channel_id, channel_type, backlog_age_ms, node_id }) => (
+          <li key={`${node_id} ${channel_type} ${channel_id}`}>
+            {channelLink(channel_id, channel_type)}
+            <span class="muted">{t('delivery backlog of {0} on node {1}', microseconds(backlog_age_ms * 1000), node_id)}</span>
+          </li>
+        ))}
+      </ol>
+    </section>
+  );
+}
+
 function Hottest({ hot }: { hot: Hot[] }) {
   const most = Math.max(...hot.map(({ messages_per_s }) => messages_per_s), 0.001);
   return (
@@ -201,7 +222,7 @@ function Hottest({ hot }: { hot: Hot[] }) {
       <ol class="hot">
         {hot.map(({ channel_id, channel_type, messages_per_s }) => (
           <li key={`${channel_type} ${channel_id}`}>
-            <a href={at('/data/channel', { channel_id, channel_type, open: `${channel_type}/${channel_id}` })}>{channel_id}</a>
+            {channelLink(channel_id, channel_type)}
             <span class="share" aria-hidden="true"><i style={{ width: `${(messages_per_s / most) * 100}%` }} /></span>
             <span class="number">{count(messages_per_s)}/s</span>
           </li>
@@ -225,6 +246,7 @@ export function OverviewPage() {
             <Verdict overview={data} />
             <Gaps errors={data.errors.filter((error) => !isAway(error))} />
             {isOlder && <p class="muted">{t('This node is of an older release: how fast sends are acknowledged, disks, failures and changes are not told.')}</p>}
+            {!!data.throttled?.length && <ThrottledChannels channels={data.throttled} />}
             <Figures nodes={data.nodes} isOlder={isOlder} />
             <section class="block">
               <h2>{t('Nodes')}</h2>
