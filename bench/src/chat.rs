@@ -4,17 +4,20 @@
 use std::collections::{HashMap, VecDeque};
 
 use crate::args::Until;
-use crate::client::{Answer, Closed, SUCCESS, Sink};
+use crate::backpressure::{BACKLOG_MAX, Deferred, WAIT_MAX};
+use crate::client::{Answer, Closed, Sink};
 use crate::counts::Counts;
 use crate::history::Sample;
 use crate::layout::{Layout, Routes};
-use crate::ledger::{Ledger, Outcome};
+use crate::ledger::{Ack, Ledger, Outcome};
 use crate::order::{Again, Heard, Seen};
 use crate::schedule::{Schedule, Window};
 use crate::wire::{Post, Wire};
 
-/// Unwritten bytes of a connection above which the open loop waits for it.
-const BACKLOG_MAX: usize = 4 << 20;
+/// Open-loop sends per turn, so that a generator that is behind still reads its sockets.
+const BATCH_MAX: u64 = 8_192;
+/// The open loop's timer interval while a connection is blocked, ns.
+const BLOCKED_INTERVAL: u64 = 2_000_000;
 
 /// How messages are let go.
 pub(crate) enum Pace {
@@ -42,6 +45,7 @@ pub(crate) struct Chat {
     is_ready: Vec<bool>,
     /// Number of the open loop's next message.
     turn: usize,
+    deferred: Deferred,
     /// By connection.
     seen: Vec<Seen>,
     /// The same where a connection gets messages of several channels.
@@ -81,6 +85,7 @@ impl Chat {
             ready: (0..senders).collect(),
             is_ready: vec![true; senders],
             turn: 0,
+            deferred: Deferred::default(),
             seen: vec![Seen::default(); layout.uids.len()],
             seen_in: HashMap::new(),
             taken: vec![0; layout.uids.len()],
@@ -119,28 +124,61 @@ impl Chat {
                 }
             }
         }
-        while self.left > 0 {
-            let Pace::Open(schedule) = &mut self.pace else {
-                return;
-            };
+        self.resume(wire);
+        let batch_end = self.counts.sent + BATCH_MAX;
+        while self.left > 0 && self.counts.sent < batch_end {
+            let Some(intended) = self.take_due(now) else { return };
             let sender = self.layout.sender(self.turn);
+            self.turn += 1;
             if wire.backlog(sender) > BACKLOG_MAX {
                 self.counts.held_back = true;
-                return; // what is due stays due, at its own moment
+                self.deferred.push(sender, intended);
+            } else {
+                self.offer(wire, sender, intended);
             }
-            let Some(intended) = schedule.take(now) else {
-                return;
-            };
-            self.turn += 1;
-            self.send(wire, sender, intended);
+        }
+    }
+
+    fn take_due(&mut self, now: u64) -> Option<u64> {
+        match &mut self.pace {
+            Pace::Open(schedule) => schedule.take(now),
+            Pace::Closed { .. } => None,
+        }
+    }
+
+    /// Writes deferred sends to the connections that have room again.
+    fn resume(&mut self, wire: &mut impl Wire) {
+        if self.deferred.is_empty() {
+            return;
+        }
+        self.counts.not_offered += self.deferred.expire(self.now.saturating_sub(WAIT_MAX));
+        wire.flush();
+        for sender in self.deferred.senders() {
+            while wire.backlog(sender) <= BACKLOG_MAX
+                && let Some(intended) = self.deferred.pop(sender)
+            {
+                self.offer(wire, sender, intended);
+            }
+        }
+    }
+
+    /// Sends in the open loop. A backlog above the limit afterwards means that the socket is full.
+    fn offer(&mut self, wire: &mut impl Wire, sender: usize, intended: u64) {
+        if !self.send(wire, sender, intended) {
+            self.counts.not_offered += 1;
+        }
+        if wire.backlog(sender) > BACKLOG_MAX {
+            wire.flush();
         }
     }
 
     /// When the open loop has to send next, ns.
     pub(crate) fn next_due(&self) -> Option<u64> {
         match &self.pace {
-            Pace::Open(schedule) if self.left > 0 => schedule.next(),
-            Pace::Open(_) | Pace::Closed { .. } => None,
+            Pace::Open(_) if self.left == 0 => None,
+            Pace::Open(schedule) if self.deferred.is_empty() => schedule.next(),
+            Pace::Open(_) => Some(self.now + BLOCKED_INTERVAL),
+            Pace::Closed { .. } => None,
         }
     }
 
@@ -204,6 +242,9 @@ impl Chat {
 
     /// Sends no more.
     pub(crate) fn end(&mut self, now: u64) {
+        while self.left > 0 && self.take_due(now).is_some() {
+            self.counts.not_offered += 1;
+        }
         self.left = 0;
         self.ended.get_or_insert(now);
     }
@@ -243,6 +284,7 @@ impl Chat {
     /// The counts, with what is open at the end. A send without an answer counts as one whose answer
     /// came now: leaving it out would make a server that stalls look fast.
     pub(crate) fn finish(mut self) -> Counts {
+        self.counts.not_offered += self.deferred.expire(u64::MAX);
         for ledger in &self.ledgers {
             for intended in ledger.unanswered() {
                 if self.window.has(intended) {
@@ -317,17 +359,17 @@ impl Sink for Chat {
 
     fn answer(&mut self, at: usize, answer: Answer) {
         self.progress = self.now;
-        let stored = answer.reason == SUCCESS;
+        let ack = Ack::of(answer.reason);
         let Some(ledger) = self.ledgers.get_mut(at) else {
             return;
         };
-        let Outcome::First { intended, complete, .. } = ledger.answer(answer.client_seq, stored)
+        let Outcome::First { intended, complete, .. } = ledger.answer(answer.client_seq, ack)
         else {
             self.counts.duplicates += 1;
             self.counts.doubled += 1;
             return;
         };
-        if stored {
+        if ack == Ack::Stored {
             self.counts.acked += 1;
             self.counts.window_acked += u64::from(self.measuring);
             if self.window.has(intended) {
@@ -346,7 +388,11 @@ impl Sink for Chat {
                 self.counts.samples.put(place, sample);
             }
         } else {
-            *self.counts.refused.entry(answer.reason).or_default() += 1;
+            if ack == Ack::Unknown {
+                self.counts.unknown += 1;
+            } else {
+                *self.counts.refused.entry(answer.reason).or_default() += 1;
+            }
             self.counts.series.failed(self.now);
             let receivers = self.receivers(at, answer.client_seq);
             self.counts.owed = self.counts.owed.saturating_sub(receivers.into());
@@ -439,6 +485,7 @@ mod tests {
 
     use super::*;
     use crate::args::{Arrivals, Sizes};
+    use crate::client::SUCCESS;
     use crate::layout::Channel;
     use crate::ledger::Rest;
 
@@ -506,14 +553,14 @@ mod tests {
         chat.recv(1, "of somebody else", Some(4));
         chat.recv(1, &no(0, 9), Some(9)); // never sent
         chat.answer(0, ack(3, SUCCESS)); // and never delivered
-        chat.answer(0, ack(4, 15));
-        chat.answer(0, ack(4, 15)); // again
+        chat.answer(0, ack(4, 22));
+        chat.answer(0, ack(4, 22)); // again
         chat.recv(1, &no(0, 4), Some(5)); // refused, and yet
         let counts = chat.finish();
         assert_eq!((counts.disordered, counts.duplicates, counts.stored_again), (1, 3, 1));
         assert_eq!(counts.doubled, 2);
         assert_eq!((counts.misdelivered, counts.foreign), (1, 2));
-        assert_eq!(counts.refused, BTreeMap::from([(15, 1)]));
+        assert_eq!(counts.refused, BTreeMap::from([(22, 1)]));
         assert_eq!(counts.rest, Rest { undelivered: 1, unanswered: 3, phantoms: 1 });
     }
 

@@ -20,6 +20,8 @@ use crate::wire::Post;
 
 /// Reason code of success.
 pub(crate) const SUCCESS: u8 = 1;
+/// Reason code of a send that may or may not have been stored.
+pub(crate) const OUTCOME_UNKNOWN: u8 = 15;
 
 /// What all clients of a run have in common.
 pub(crate) struct Profile {

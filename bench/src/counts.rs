@@ -18,7 +18,13 @@ pub(crate) struct Counts {
     pub(crate) sent: u64,
     /// SENDACKs with success.
     pub(crate) acked: u64,
-    /// Other SENDACKs, by reason.
+    /// SENDACKs with reason 15: the message may be stored.
+    #[serde(default)]
+    pub(crate) unknown: u64,
+    /// Open-loop sends that were due and never written.
+    #[serde(default)]
+    pub(crate) not_offered: u64,
+    /// Definite rejections, by reason.
     pub(crate) refused: BTreeMap<u8, u64>,
     /// RECVs that there have to be, of all messages that were not refused.
     pub(crate) owed: u64,
@@ -75,6 +81,8 @@ impl Counts {
         Ok(Counts {
             sent: 0,
             acked: 0,
+            unknown: 0,
+            not_offered: 0,
             refused: BTreeMap::new(),
             owed: 0,
             delivered: 0,
@@ -103,13 +111,19 @@ impl Counts {
     /// How far it is, for those who watch.
     pub(crate) fn told(&self, now: u64) -> Told {
         let refused: u64 = self.refused.values().sum();
-        Told { done: self.acked, errors: refused + self.lost, p99: self.series.last_p99(now) }
+        Told {
+            done: self.acked,
+            errors: refused + self.unknown + self.lost,
+            p99: self.series.last_p99(now),
+        }
     }
 
     /// Adds those of another thread.
     pub(crate) fn merge(&mut self, other: &Counts) -> anyhow::Result<()> {
         self.sent += other.sent;
         self.acked += other.acked;
+        self.unknown += other.unknown;
+        self.not_offered += other.not_offered;
         for (reason, n) in &other.refused {
             *self.refused.entry(*reason).or_default() += n;
         }

@@ -399,7 +399,13 @@ impl Wire for Engine<'_> {
                 }
                 match conn.socket.write(rest) {
                     Ok(size) => conn.written += size,
-                    Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                        // A buffer that is refilled before it empties would otherwise grow without limit.
+                        if conn.written >= rest.len() {
+                            out.drain(..std::mem::take(&mut conn.written));
+                        }
+                        break;
+                    }
                     Err(error) if error.kind() == ErrorKind::Interrupted => {}
                     Err(error) => {
                         self.gone.push((at, Closed::Io(error.to_string())));

@@ -130,10 +130,15 @@ impl Step {
         let refused = report.json.pointer("/check/refused").and_then(Value::as_object);
         let refused: f64 = refused.into_iter().flatten().filter_map(|(_, n)| n.as_f64()).sum();
         let sent = number("/check/sent").unwrap_or(0.0);
+        let unknown = number("/check/unknown").unwrap_or(0.0);
+        let not_offered = number("/check/not_offered").unwrap_or(0.0);
         let is_generators = report.json.pointer("/generator/is_limit") == Some(&Value::Bool(true));
         let missed = match report.failures.first() {
             Some(failure) => Some(failure.clone()),
             None if refused * 100.0 > sent => Some(format!("{refused} of {sent} were refused")),
+            None if (refused + unknown + not_offered) * 100.0 > sent => Some(format!(
+                "{refused} refused, {unknown} with unknown outcome, {not_offered} not offered"
+            )),
             None if p99_us <= bound.as_secs_f64() * 1e6 => None,
             None if is_generators => Some("too slow, and the generator can do no more".to_owned()),
             None => Some("too slow".to_owned()),
@@ -203,7 +208,7 @@ mod tests {
             json: json!({
                 "sendack": { "p99_us": 10 },
                 "recv": { "p99_us": p99 },
-                "check": { "sent": 100, "refused": { "15": refused } },
+                "check": { "sent": 100, "refused": { "22": refused } },
             }),
             failures: failures.iter().map(|failure| (*failure).to_owned()).collect(),
         };

@@ -1,9 +1,11 @@
 //! What became of each message of one sender: acknowledged, refused, delivered, to whom. Entries leave
 //! when nothing more can happen to them, so the ledger is as long as what is in flight.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
+
+use crate::client::{OUTCOME_UNKNOWN, SUCCESS};
 
 /// The messages of one sender, by client seq from 1.
 #[derive(Debug)]
@@ -11,6 +13,8 @@ pub(crate) struct Ledger {
     /// Client seq of the first entry.
     first: u32,
     entries: VecDeque<Entry>,
+    /// Entries before `first` with an unknown outcome. They may still be delivered, once to each receiver.
+    uncertain: BTreeMap<u32, Entry>,
 }
 
 #[derive(Debug)]
@@ -24,11 +28,26 @@ struct Entry {
     got: Bits,
 }
 
+/// The server's response to a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ack {
+pub(crate) enum Ack {
     None,
     Stored,
+    /// Definitely not stored.
     Refused,
+    /// Possibly stored.
+    Unknown,
+}
+
+impl Ack {
+    /// What the reason code of a SENDACK means.
+    pub(crate) fn of(reason: u8) -> Ack {
+        match reason {
+            SUCCESS => Ack::Stored,
+            OUTCOME_UNKNOWN => Ack::Unknown,
+            _ => Ack::Refused,
+        }
+    }
 }
 
 /// What an event meant.
@@ -62,7 +81,7 @@ pub(crate) struct Rest {
 
 impl Ledger {
     pub(crate) fn new() -> Ledger {
-        Ledger { first: 1, entries: VecDeque::new() }
+        Ledger { first: 1, entries: VecDeque::new(), uncertain: BTreeMap::new() }
     }
 
     /// Client seq of the next message.
@@ -84,15 +103,15 @@ impl Ledger {
     }
 
     /// A SENDACK came.
-    pub(crate) fn answer(&mut self, seq: u32, stored: bool) -> Outcome {
+    pub(crate) fn answer(&mut self, seq: u32, ack: Ack) -> Outcome {
         let Some(entry) = self.entry(seq) else {
             return self.settled(seq);
         };
         if entry.ack != Ack::None {
             return Outcome::Again;
         }
-        entry.ack = if stored { Ack::Stored } else { Ack::Refused };
-        let complete = !stored || entry.missing == 0;
+        entry.ack = ack;
+        let complete = ack != Ack::Stored || entry.missing == 0;
         let intended = entry.intended;
         self.settle();
         Outcome::First { intended, complete, is_last: false }
@@ -108,7 +127,7 @@ impl Ledger {
         }
         entry.missing = entry.missing.saturating_sub(1);
         let is_last = entry.missing == 0;
-        let complete = is_last && entry.ack != Ack::None;
+        let complete = is_last && entry.ack == Ack::Stored;
         let intended = entry.intended;
         self.settle();
         Outcome::First { intended, complete, is_last }
@@ -123,7 +142,7 @@ impl Ledger {
                 entry.receivers -= 1;
                 entry.missing -= 1;
                 // One that is refused is owed to nobody.
-                missed += u64::from(entry.ack != Ack::Refused);
+                missed += u64::from(matches!(entry.ack, Ack::None | Ack::Stored));
                 complete += u64::from(entry.missing == 0 && entry.ack == Ack::Stored);
             }
         }
@@ -141,7 +160,7 @@ impl Ledger {
         let settled = |entry: &&Entry| match entry.ack {
             Ack::None => true,
             Ack::Stored => entry.missing > 0,
-            Ack::Refused => false,
+            Ack::Refused | Ack::Unknown => false,
         };
         self.entries.iter().filter(settled).count()
     }
@@ -159,15 +178,17 @@ impl Ledger {
                 Ack::None => rest.unanswered += 1,
                 Ack::Stored if entry.missing > 0 => rest.undelivered += 1,
                 Ack::Refused if entry.missing < entry.receivers => rest.phantoms += 1,
-                Ack::Stored | Ack::Refused => {}
+                Ack::Stored | Ack::Refused | Ack::Unknown => {}
             }
         }
         rest
     }
 
     fn entry(&mut self, seq: u32) -> Option<&mut Entry> {
-        let place = usize::try_from(seq.checked_sub(self.first)?).ok()?;
-        self.entries.get_mut(place)
+        match seq.checked_sub(self.first) {
+            Some(place) => self.entries.get_mut(usize::try_from(place).ok()?),
+            None => self.uncertain.get_mut(&seq),
+        }
     }
 
     fn settled(&self, seq: u32) -> Outcome {
@@ -183,11 +204,17 @@ impl Ledger {
                 Ack::Stored => entry.missing == 0,
                 // A refused message that reached somebody is kept as evidence.
                 Ack::Refused => entry.missing == entry.receivers,
+                Ack::Unknown => true,
             };
             if !done {
                 return;
             }
-            self.entries.pop_front();
+            if let Some(entry) = self.entries.pop_front()
+                && entry.ack == Ack::Unknown
+                && entry.missing > 0
+            {
+                self.uncertain.insert(self.first, entry);
+            }
             self.first = self.first.wrapping_add(1);
         }
     }
@@ -236,8 +263,8 @@ mod tests {
         assert_eq!((ledger.open(10, 2), ledger.open(20, 2)), (1, 2));
         assert_eq!(ledger.deliver(1, 0), first(10, false, false));
         assert_eq!(ledger.deliver(1, 0), Outcome::Again);
-        assert_eq!(ledger.answer(1, true), first(10, false, false));
-        assert_eq!(ledger.answer(1, true), Outcome::Again);
+        assert_eq!(ledger.answer(1, Ack::Stored), first(10, false, false));
+        assert_eq!(ledger.answer(1, Ack::Stored), Outcome::Again);
         assert_eq!(ledger.pending(), 2);
         assert_eq!(ledger.deliver(1, 1), first(10, true, true));
         assert_eq!(ledger.deliver(1, 1), Outcome::Again);
@@ -252,7 +279,7 @@ mod tests {
         let mut ledger = Ledger::new();
         ledger.open(7, 1);
         assert_eq!(ledger.deliver(1, 0), first(7, false, true));
-        assert_eq!(ledger.answer(1, true), first(7, true, false));
+        assert_eq!(ledger.answer(1, Ack::Stored), first(7, true, false));
     }
 
     #[test]
@@ -261,19 +288,31 @@ mod tests {
         for at in 0..3 {
             ledger.open(at, 1);
         }
-        assert!(matches!(ledger.answer(1, true), Outcome::First { complete: false, .. }));
-        assert!(matches!(ledger.answer(2, false), Outcome::First { complete: true, .. }));
+        assert!(matches!(ledger.answer(1, Ack::Stored), Outcome::First { complete: false, .. }));
+        assert!(matches!(ledger.answer(2, Ack::Refused), Outcome::First { complete: true, .. }));
         ledger.deliver(2, 0);
         assert_eq!(ledger.rest(), Rest { undelivered: 1, unanswered: 1, phantoms: 1 });
         assert_eq!(ledger.pending(), 2);
     }
 
     #[test]
+    fn unknown_outcome_allows_one_delivery_or_none() {
+        let mut ledger = Ledger::new();
+        (0..3).for_each(|at| _ = ledger.open(at, 1));
+        ledger.deliver(1, 0);
+        (1..=3).for_each(|seq| _ = ledger.answer(seq, Ack::of(15)));
+        assert!(ledger.is_settled());
+        assert_eq!(ledger.deliver(2, 0), first(1, false, true));
+        assert_eq!([1, 2].map(|seq| ledger.deliver(seq, 0)), [Outcome::Again; 2]);
+        assert_eq!(ledger.rest(), Rest::default());
+    }
+
+    #[test]
     fn nobody_waits_for_a_receiver_who_is_gone() {
         let mut ledger = Ledger::new();
         (0..4).for_each(|at| _ = ledger.open(at, 2));
-        ledger.answer(1, true);
-        ledger.answer(2, false);
+        ledger.answer(1, Ack::Stored);
+        ledger.answer(2, Ack::Refused);
         ledger.deliver(1, 0);
         ledger.deliver(3, 1);
         // One has it, one was refused, and the last was not for it.
@@ -286,7 +325,7 @@ mod tests {
     fn without_receivers_the_answer_is_all() {
         let mut ledger = Ledger::new();
         let seq = ledger.open(5, 0);
-        assert_eq!(ledger.answer(seq, true), first(5, true, false));
+        assert_eq!(ledger.answer(seq, Ack::Stored), first(5, true, false));
         assert_eq!((ledger.pending(), ledger.entries.len()), (0, 0));
     }
 
@@ -294,7 +333,7 @@ mod tests {
     fn many_receivers_are_told_apart() {
         let mut ledger = Ledger::new();
         let seq = ledger.open(1, 200);
-        ledger.answer(seq, true);
+        ledger.answer(seq, Ack::Stored);
         for n in 0..199 {
             assert_eq!(ledger.deliver(seq, n), first(1, false, false));
             assert_eq!(ledger.deliver(seq, n), Outcome::Again);

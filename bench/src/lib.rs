@@ -33,6 +33,7 @@
 
 mod agents;
 mod args;
+mod backpressure;
 mod calls;
 mod chat;
 mod client;

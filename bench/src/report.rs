@@ -205,13 +205,16 @@ fn check(label: &str, counts: &Counts, tally: &Tally) -> [String; 2] {
     let rest = &counts.rest;
     let refused: u64 = counts.refused.values().sum();
     let first = format!(
-        "{label:<11}sent {}, acked {}, delivered {}; refused {refused}{}, unanswered {}, undelivered {}",
+        "{label:<11}sent {}, acked {}, delivered {}; refused {refused}{}, outcome unknown {}, unanswered {}, \
+         undelivered {}; not offered {}",
         thousands(counts.sent),
         thousands(counts.acked),
         thousands(counts.delivered),
         reasons(counts),
+        counts.unknown,
         rest.unanswered,
         rest.undelivered,
+        thousands(counts.not_offered),
     );
     let second = format!(
         "           duplicates {}, out of order {}, foreign {}; {} keys checked, {} wrong",
@@ -231,6 +234,8 @@ fn check_json(counts: &Counts, tally: &Tally) -> Value {
         "acked": counts.acked,
         "delivered": counts.delivered,
         "refused": counts.refused.iter().map(|(k, v)| (k.to_string(), json!(v))).collect::<serde_json::Map<_, _>>(),
+        "unknown": counts.unknown,
+        "not_offered": counts.not_offered,
         "unanswered": rest.unanswered,
         "undelivered": rest.undelivered,
         "phantoms": rest.phantoms,

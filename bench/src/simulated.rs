@@ -31,10 +31,12 @@ pub(crate) struct Ways {
     /// Delivered after the next one, by so many ns.
     pub(crate) swap_each: u64,
     pub(crate) swap_delay: u64,
-    /// Refused with reason 15.
+    /// Refused with reason 22.
     pub(crate) refuse_each: u64,
     /// Neither answered nor delivered.
     pub(crate) ignore_each: u64,
+    /// It does not read the first connection between these times, ns.
+    pub(crate) blocks_first: (u64, u64),
     /// It ends the last connection then, ns.
     pub(crate) ends_last: u64,
 }
@@ -102,7 +104,7 @@ impl Wire for Simulated {
         self.free = done;
         let client_seq = post.client_seq;
         if refused {
-            let refusal = Event::Ack { at, client_seq, message_seq: 0, reason: 15 };
+            let refusal = Event::Ack { at, client_seq, message_seq: 0, reason: 22 };
             self.at(done + ways.ack_delay, refusal);
             return true;
         }
@@ -124,8 +126,9 @@ impl Wire for Simulated {
         true
     }
 
-    fn backlog(&self, _: usize) -> usize {
-        0
+    fn backlog(&self, at: usize) -> usize {
+        let (from, to) = self.ways.blocks_first;
+        if at == 0 && (from..to).contains(&self.clock) { usize::MAX } else { 0 }
     }
 
     fn flush(&mut self) {}
@@ -240,6 +243,17 @@ mod tests {
     }
 
     #[test]
+    fn blocked_connection_defers_then_drops_only_its_own_sends() {
+        let blocked = |blocks_first| run(Ways { blocks_first, ..Ways::default() }, open(1_000.0));
+        let counts = blocked((2 * S, 5 * S));
+        assert!(counts.not_offered.abs_diff(1_000) <= 2, "{}", counts.not_offered);
+        assert_eq!(counts.acked + counts.not_offered, 11_000);
+        assert!(counts.ack_latency.summary().max.abs_diff(S) <= 3 * MS);
+        let counts = blocked((0, u64::MAX));
+        assert_eq!((counts.acked, counts.not_offered), (5_500, 5_500));
+    }
+
+    #[test]
     fn a_closed_loop_finds_the_capacity() {
         let ways = Ways { service: 2 * MS, ..Ways::default() };
         let counts = run(ways, Pace::Closed { in_flight: vec![5, 5], until: Until::Ack });
@@ -266,7 +280,7 @@ mod tests {
         assert_eq!((counts.duplicates, counts.disordered), (0, 1_099));
         assert_eq!((counts.delivered, counts.rest), (11_000, Rest::default()));
         let counts = each(Ways { refuse_each: 10, ..Ways::default() });
-        assert_eq!((counts.refused.get(&15), counts.acked), (Some(&1_100), 9_900));
+        assert_eq!((counts.refused.get(&22), counts.acked), (Some(&1_100), 9_900));
         let counts = each(Ways { ignore_each: 1_000, ..Ways::default() });
         assert_eq!(counts.rest, Rest { unanswered: 11, ..Rest::default() });
         // Ten of those were due in the measuring time, and count with all that they have waited.

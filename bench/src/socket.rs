@@ -12,9 +12,12 @@ use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
-use socket2::{Domain, Protocol, Socket as Raw, Type};
+use socket2::{Domain, Protocol, SockRef, Socket as Raw, Type};
 
 use crate::trust::Trust;
+
+/// Unsent bytes that the kernel accepts. Without a limit, a RECVACK can wait behind megabytes of SENDs.
+const UNSENT_MAX: u32 = 32 << 10;
 
 /// A server's address, and the name that its certificate has to show.
 #[derive(Clone, Debug)]
@@ -88,6 +91,7 @@ impl Socket {
         };
         let tcp = tcp.with_context(|| format!("connect to {}", peer.address))?;
         tcp.set_nodelay(true)?;
+        SockRef::from(&tcp).set_tcp_notsent_lowat(UNSENT_MAX)?;
         let tls = match tls {
             None => None,
             Some(config) => {

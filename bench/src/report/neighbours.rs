@@ -153,6 +153,7 @@ fn phase(
         "seconds": elapsed.as_secs_f64(),
         "acked": counts.window_acked,
         "refused": counts.refused.values().sum::<u64>(),
+        "unknown": counts.unknown,
         "sendack": counts.ack_latency.summary().json(),
         "sent_late": counts.lateness.summary().json(),
         "processes": processes,

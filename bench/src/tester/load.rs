@@ -162,7 +162,7 @@ impl Running {
             send: counts.sent,
             send_rate,
             send_success: counts.acked,
-            send_err: counts.refused.values().sum(),
+            send_err: counts.refused.values().sum::<u64>() + counts.unknown,
             send_bytes: counts.sent * self.size,
             send_bytes_rate: send_rate * self.size,
             send_min_latency: send.shortest,

@@ -28,7 +28,8 @@ fn refusals_are_counted_and_are_no_failure() {
     let server = StandIn::start(Fault::RefuseSome);
     let (verdict, json) = bench(&server, &format!("send --target TCP -n 2 -k 4 {SHORT}"));
     assert_eq!(verdict, Ok(()));
-    assert!(json["check"]["refused"]["15"].as_u64().unwrap() > 1);
+    assert_eq!(json["check"]["refused"], serde_json::json!({ "22": 30 }));
+    assert_eq!(json["check"]["unknown"], 30);
     assert_eq!(json["check"]["acked"], json["check"]["delivered"]);
 }
 

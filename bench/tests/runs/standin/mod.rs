@@ -33,7 +33,7 @@ pub enum Fault {
     Double,
     /// Signs every RECV with another connection's key.
     WrongKey,
-    /// Refuses each 10th send with reason 15.
+    /// Fails each 10th send, alternating between reasons 15 and 22.
     RefuseSome,
     /// Closes every second connection before CONNACK.
     HangUp,
@@ -284,7 +284,8 @@ fn deliver(shared: &Shared, post: &Post<'_>, fault: Fault) -> Sendack {
     state.messages += 1;
     let id = state.messages;
     if fault == Fault::RefuseSome && id % 10 == 0 {
-        return Sendack { message_id: id, reason: 15, ..Sendack::default() };
+        let reason = if id % 20 == 0 { 22 } else { 15 };
+        return Sendack { message_id: id, reason, ..Sendack::default() };
     }
     let receivers = match post.kind {
         1 => vec![post.channel.to_owned()],
