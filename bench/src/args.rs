@@ -11,6 +11,7 @@ mod load;
 mod manager;
 mod neighbours;
 mod requests;
+mod scale;
 mod send;
 mod storm;
 mod streams;
@@ -32,6 +33,7 @@ pub(crate) use load::{Arrivals, Load, Pairs, Promises, Until};
 pub(crate) use manager::ManagerArgs;
 pub(crate) use neighbours::{Disturbance, NeighboursArgs};
 pub(crate) use requests::{RequestsArgs, Route};
+pub(crate) use scale::{GroupArgs, Observation, OverloadArgs, Via};
 pub(crate) use send::SendArgs;
 pub(crate) use storm::StormArgs;
 pub(crate) use streams::StreamsArgs;
@@ -60,6 +62,9 @@ pub(crate) enum Command {
     Agent(AgentArgs),
     /// Put load on for the stress test page of a server's manager, ours or WuKongIM's
     Tester(TesterArgs),
+    /// A child process of `group`
+    #[command(hide = true)]
+    GroupWorker,
 }
 
 /// The workloads.
@@ -83,6 +88,10 @@ pub(crate) enum Workload {
     Neighbours(NeighboursArgs),
     /// The manager's first page: how fast it is, and what it costs, on an idle and on a busy node
     Manager(ManagerArgs),
+    /// Load large groups with bursts, floods and churn, and measure unrelated users
+    Group(GroupArgs),
+    /// Offer a multiple of the peak send rate, and measure goodput and unrelated users
+    Overload(OverloadArgs),
 }
 
 impl Workload {
@@ -97,6 +106,8 @@ impl Workload {
             Workload::Requests(args) => &args.common,
             Workload::Neighbours(args) => &args.common,
             Workload::Manager(args) => &args.common,
+            Workload::Group(args) => &args.common,
+            Workload::Overload(args) => &args.send.common,
         }
     }
 
@@ -111,6 +122,8 @@ impl Workload {
             Workload::Requests(args) => &mut args.common,
             Workload::Neighbours(args) => &mut args.common,
             Workload::Manager(args) => &mut args.common,
+            Workload::Group(args) => &mut args.common,
+            Workload::Overload(args) => &mut args.send.common,
         }
     }
 
@@ -120,6 +133,8 @@ impl Workload {
             Workload::Send(args) => Some(&args.load),
             Workload::Fanout(args) => Some(&args.load),
             Workload::Idle(_)
+            | Workload::Group(_)
+            | Workload::Overload(_)
             | Workload::Day(_)
             | Workload::Storm(_)
             | Workload::Streams(_)
@@ -191,7 +206,9 @@ mod tests {
         let words = std::iter::once("bench").chain(line.split_whitespace());
         match Bench::try_parse_from(words)?.command {
             Command::Run(workload) => Ok(workload),
-            Command::Compare(_) | Command::Agent(_) | Command::Tester(_) => panic!("{line}"),
+            Command::Compare(_) | Command::Agent(_) | Command::Tester(_) | Command::GroupWorker => {
+                panic!("{line}")
+            }
         }
     }
 

@@ -45,6 +45,12 @@ pub(crate) struct Profile {
     pub(crate) verify: u64,
     /// Whether this client will send or check, and so needs the cipher.
     pub(crate) agrees: bool,
+    /// SENDs are command messages.
+    pub(crate) sync_once: bool,
+    /// Clients with a number below this never send RECVACK.
+    pub(crate) no_ack_count: usize,
+    /// Binary clients report a RECV's payload in place of its `client_msg_no`, which `/message/sendbatch` cannot set.
+    pub(crate) identifies_by_payload: bool,
 }
 
 impl Profile {
@@ -175,7 +181,7 @@ impl Client {
         let sealed = std::mem::take(&mut voice.sealed);
         let payloads = if voice.cipher.is_some() { &sealed } else { &profile.payloads };
         let mut send = Send {
-            flags: Flags { red_dot: true, ..Flags::default() },
+            flags: Flags { red_dot: true, sync_once: profile.sync_once, ..Flags::default() },
             client_seq,
             client_msg_no,
             channel_id,
@@ -280,10 +286,14 @@ impl Voice {
                     message_id: recv.message_id,
                     message_seq: recv.message_seq,
                 };
-                self.packet(profile, |out| put(out, &Frame::Recvack(ack), profile));
+                if self.talk.at >= profile.no_ack_count {
+                    self.packet(profile, |out| put(out, &Frame::Recvack(ack), profile));
+                }
                 let cipher = self.cipher;
                 self.talk.receive(profile, || is_right(recv, cipher, profile));
-                sink.recv(self.talk.at, recv.client_msg_no, Some(recv.message_seq));
+                let text = profile.identifies_by_payload.then(|| payload_text(recv, cipher));
+                let id = text.as_deref().unwrap_or(recv.client_msg_no);
+                sink.recv(self.talk.at, id, Some(recv.message_seq));
             }
             Frame::Connack(connack) => {
                 if connack.reason != SUCCESS {
@@ -381,7 +391,9 @@ impl Voice {
             message_id: recv.message_id.parse().unwrap_or(0),
             message_seq: recv.message_seq,
         };
-        self.packet(profile, |out| jsonrpc::encode_recvack(out, &ack));
+        if self.talk.at >= profile.no_ack_count {
+            self.packet(profile, |out| jsonrpc::encode_recvack(out, &ack));
+        }
         self.talk.receive(profile, || {
             let payload = STANDARD.decode_to_vec(recv.payload.as_deref().unwrap_or(""));
             payload.is_ok_and(|payload| profile.says(&payload))
@@ -399,6 +411,17 @@ fn is_right(recv: &Recv<'_>, cipher: Option<Cipher>, profile: &Profile) -> bool 
     cipher.verify_recv(recv)
         && cipher.open(recv.payload, &mut plain).is_ok()
         && profile.says(&plain)
+}
+
+/// The decrypted payload of a RECV; empty if it is invalid or not text.
+fn payload_text(recv: &Recv<'_>, cipher: Option<Cipher>) -> String {
+    let mut plain = Vec::new();
+    match cipher.map(|cipher| cipher.open(recv.payload, &mut plain).is_ok()) {
+        None => plain.extend_from_slice(recv.payload),
+        Some(false) => plain.clear(),
+        Some(true) => {}
+    }
+    String::from_utf8(plain).unwrap_or_default()
 }
 
 /// Appends a frame. Ours always fit: their sizes were checked with the arguments.

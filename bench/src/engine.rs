@@ -167,7 +167,7 @@ impl<'a> Engine<'a> {
                     break;
                 };
                 let uid = uids.get(at).map_or("", String::as_str);
-                self.open(at, uid)?;
+                self.open(at, uid, at)?;
                 under_way.push((at, Instant::now(), tries));
             }
             self.turn(Duration::from_millis(100), &mut up)?;
@@ -216,10 +216,11 @@ impl<'a> Engine<'a> {
         self.peers.get(at % self.peers.len().max(1)).context("no server")
     }
 
-    fn open(&mut self, at: usize, uid: &str) -> anyhow::Result<()> {
+    /// Starts to connect to a node, whose number wraps around.
+    pub(crate) fn open(&mut self, at: usize, uid: &str, node: usize) -> anyhow::Result<()> {
         let source = self.sources.get(at % self.sources.len().max(1));
         let mut socket =
-            Socket::connect(self.peer(at)?, source.copied(), self.profile.tls.as_ref())?;
+            Socket::connect(self.peer(node)?, source.copied(), self.profile.tls.as_ref())?;
         self.poll.registry().register(
             &mut socket.tcp,
             Token(at),
@@ -442,6 +443,10 @@ impl Wire for Engine<'_> {
             }
             if event.is_readable() || event.is_read_closed() || event.is_error() {
                 self.read(at, sink);
+            }
+            if event.is_read_closed() {
+                // A short read stops before the end of the stream, and epoll does not report it again.
+                self.again.push(at);
             }
         }
         self.events = Some(events);

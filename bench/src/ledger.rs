@@ -222,14 +222,22 @@ impl Ledger {
 
 /// A set of small numbers; the first 64 need no memory of their own.
 #[derive(Debug, Default)]
-struct Bits {
+pub(crate) struct Bits {
     low: u64,
     high: Vec<u64>,
 }
 
 impl Bits {
+    pub(crate) fn has(&self, n: u32) -> bool {
+        let word = match (n as usize / 64).checked_sub(1) {
+            None => self.low,
+            Some(place) => self.high.get(place).copied().unwrap_or(0),
+        };
+        word & (1 << (n % 64)) != 0
+    }
+
     /// Adds `n`; false when it was there.
-    fn set(&mut self, n: u32) -> bool {
+    pub(crate) fn set(&mut self, n: u32) -> bool {
         let word = match usize::try_from(n / 64).unwrap_or(usize::MAX) {
             0 => &mut self.low,
             place => {

@@ -22,6 +22,8 @@
 //! thread: a group's messages or calls of the HTTP API. `manager` does so with the manager's first page, first
 //! on an idle node, then on a busy one.
 //!
+//! `scale` loads large groups or overloads a cluster while it measures unrelated users and the nodes' metrics.
+//!
 //! `agents` has other machines run the part from `run` on, and puts together what they have counted. `tester` runs it for the
 //! manager of a server, which asks over HTTP.
 //!
@@ -64,6 +66,7 @@ mod report;
 mod requests;
 mod rounds;
 mod run;
+mod scale;
 mod schedule;
 mod series;
 mod setup;
@@ -93,6 +96,7 @@ use args::{Command, Common, FanoutArgs, Load, SendArgs, Workload};
 use figures::Figure;
 use page::{Shown, page};
 use report::Report;
+use run::Cues;
 use speaker::Speech;
 
 /// Runs the generator with the arguments that follow `jindou bench`, and prints the result.
@@ -105,6 +109,7 @@ pub fn run(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
         Command::Compare(args) => return compare::compare(&args),
         Command::Agent(args) => return agents::agent(&args),
         Command::Tester(args) => return tester::tester(args),
+        Command::GroupWorker => return scale::group::worker::serve(),
     };
     let common = workload.common();
     let is_planned = matches!(workload, Workload::Send(_) | Workload::Fanout(_));
@@ -152,11 +157,11 @@ fn measure(workload: &Workload, rate: Option<f64>) -> anyhow::Result<Report> {
     match workload {
         Workload::Send(args) => {
             let args = SendArgs { load: load(&args.load), ..args.clone() };
-            run::messages(&Workload::Send(args))
+            run::messages(&Workload::Send(args), &Cues::NONE)
         }
         Workload::Fanout(args) => {
             let args = FanoutArgs { load: load(&args.load), ..args.clone() };
-            run::messages(&Workload::Fanout(args))
+            run::messages(&Workload::Fanout(args), &Cues::NONE)
         }
         Workload::Idle(args) => idle::idle(args),
         Workload::Day(args) => day::day(args),
@@ -165,6 +170,8 @@ fn measure(workload: &Workload, rate: Option<f64>) -> anyhow::Result<Report> {
         Workload::Requests(args) => requests::requests(args),
         Workload::Neighbours(args) => neighbours::neighbours(args),
         Workload::Manager(args) => manager::manager(args),
+        Workload::Group(args) => scale::group::run(args),
+        Workload::Overload(args) => scale::overload::run(args),
     }
 }
 

@@ -450,7 +450,7 @@ pub(crate) fn join_dialled(parts: &[Dialled]) -> anyhow::Result<Dialled> {
     Ok(all)
 }
 
-fn table(rows: &[(&str, Summary)]) -> Vec<String> {
+pub(crate) fn table(rows: &[(&str, Summary)]) -> Vec<String> {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0).max(9);
     let mut lines = vec![format!(
         "{:<head$}{:>9}{:>10}{:>10}{:>10}{:>10}  ms",

@@ -37,6 +37,14 @@ pub(crate) struct Connection {
     received: Vec<u8>,
 }
 
+/// A response with a status other than 200.
+#[derive(Debug, thiserror::Error)]
+#[error("{path} answered {status}")]
+pub(crate) struct StatusError {
+    path: String,
+    pub(crate) status: u16,
+}
+
 /// What one connection asks over and over.
 struct Question {
     path: &'static str,
@@ -313,7 +321,7 @@ impl Connection {
                 && let Some((status, start, size)) =
                     head_of(received.get(..filled).unwrap_or_default())?
             {
-                ensure!(status == 200, "{path} answered {status}");
+                ensure!(status == 200, StatusError { path: path.to_owned(), status });
                 whole = Some((start, size.map(|size| start + size)));
                 received.resize(received.len().max(start + size.unwrap_or(0)), 0);
             }

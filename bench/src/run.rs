@@ -40,13 +40,13 @@ pub(crate) struct Plan {
 }
 
 /// Runs `send` or `fanout`, here or on agents.
-pub(crate) fn messages(workload: &Workload) -> anyhow::Result<Report> {
+pub(crate) fn messages(workload: &Workload, cues: &Cues<'_>) -> anyhow::Result<Report> {
     let plan = Plan::of(workload)?;
     let common = workload.common();
     let load = workload.load().context("no load")?;
     let Plan { title, settings, counts_deliveries, layouts, in_flight, until } = plan;
     let measured = if common.agents.is_empty() {
-        chat(common, load, layouts, in_flight, until, &Cues::NONE)?
+        chat(common, load, layouts, in_flight, until, cues)?
     } else {
         coordinate(workload, load)?
     };
@@ -66,6 +66,8 @@ impl Plan {
             | Workload::Requests(_)
             | Workload::Neighbours(_)
             | Workload::Manager(_)
+            | Workload::Group(_)
+            | Workload::Overload(_)
             | Workload::Day(_)
             | Workload::Storm(_)
             | Workload::Streams(_) => anyhow::bail!("only send and fanout are planned"),

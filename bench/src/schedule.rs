@@ -8,6 +8,9 @@ use rand_core::{RngCore, SeedableRng};
 
 use crate::args::Arrivals;
 
+/// The interval of batched arrivals, ns.
+const BATCH_INTERVAL: u64 = 20_000_000;
+
 /// When a phase sends, and from when on it measures, ns.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
@@ -35,6 +38,8 @@ pub(crate) struct Schedule {
     start: u64,
     end: u64,
     gap: f64,
+    /// Offsets are rounded down to a multiple of this.
+    step: u64,
     /// Offset of the next one from `start`.
     offset: f64,
     /// Place of the next one, for uniform gaps: multiplied, so that errors do not add up.
@@ -47,7 +52,9 @@ impl Schedule {
     pub(crate) fn new(start: u64, end: u64, rate: f64, arrivals: Arrivals, seed: u64) -> Schedule {
         let dice =
             (arrivals == Arrivals::Poisson).then(|| Box::new(ChaCha8Rng::seed_from_u64(seed)));
-        let mut schedule = Schedule { start, end, gap: 1e9 / rate, offset: 0.0, place: 0, dice };
+        let step = if arrivals == Arrivals::Batched { BATCH_INTERVAL } else { 1 };
+        let mut schedule =
+            Schedule { start, end, step, gap: 1e9 / rate, offset: 0.0, place: 0, dice };
         if schedule.dice.is_some() {
             schedule.advance();
         }
@@ -56,7 +63,7 @@ impl Schedule {
 
     /// When the next one is due; `None` after the last.
     pub(crate) fn next(&self) -> Option<u64> {
-        let at = self.start.saturating_add(nanos(self.offset));
+        let at = self.start.saturating_add(nanos(self.offset) / self.step * self.step);
         (at < self.end).then_some(at)
     }
 

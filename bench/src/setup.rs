@@ -54,9 +54,19 @@ pub(crate) fn api(common: &Common) -> Api {
 
 /// A group with these members.
 pub(crate) fn make_group(api: &Api, channel: &str, uids: &[String]) -> anyhow::Result<()> {
+    make_channel(api, channel, 2, uids)
+}
+
+/// Creates a channel of that type with these members.
+pub(crate) fn make_channel(
+    api: &Api,
+    channel: &str,
+    kind: u8,
+    uids: &[String],
+) -> anyhow::Result<()> {
     for (place, part) in uids.chunks(MEMBERS_AT_A_TIME).enumerate() {
         let path = if place == 0 { "/channel" } else { "/channel/subscriber_add" };
-        let body = json!({ "channel_id": channel, "channel_type": 2, "subscribers": part });
+        let body = json!({ "channel_id": channel, "channel_type": kind, "subscribers": part });
         api.post(path, &body).context("make the group")?;
     }
     Ok(())
@@ -103,6 +113,9 @@ pub(crate) fn profile(common: &Common, sizes: &Sizes, agrees: bool) -> anyhow::R
         tls: common.target.tls.then(|| tls(common.ca.as_ref())).transpose()?,
         verify: common.verify,
         agrees,
+        sync_once: false,
+        no_ack_count: 0,
+        identifies_by_payload: false,
     })
 }
 

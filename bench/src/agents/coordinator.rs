@@ -122,6 +122,8 @@ fn share(
         | Workload::Requests(_)
         | Workload::Neighbours(_)
         | Workload::Manager(_)
+        | Workload::Group(_)
+        | Workload::Overload(_)
         | Workload::Day(_)
         | Workload::Storm(_)
         | Workload::Streams(_) => bail!("agents know send and fanout"),

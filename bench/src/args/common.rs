@@ -119,7 +119,8 @@ pub(crate) struct Common {
     #[arg(long, value_name = "PID")]
     pub(crate) pid: Vec<u32>,
 
-    /// Where the server tells its metrics, for fsyncs, and written bytes without --pid
+    /// Where the server tells its metrics, for fsyncs, and written bytes without --pid; for `group` and `overload`
+    /// one URL per node, separated by commas
     /// [default: http://127.0.0.1:5300/metrics, with --pid and where --target is left out]
     #[arg(long, value_name = "URL")]
     metrics: Option<String>,
@@ -161,8 +162,14 @@ impl Common {
 
     /// Where to ask for metrics, if the server is sure to be the one under load.
     pub(crate) fn metrics(&self) -> Option<String> {
+        self.all_metrics().next().map(str::to_owned)
+    }
+
+    /// The metrics URL of each node.
+    pub(crate) fn all_metrics(&self) -> impl Iterator<Item = &str> {
         let is_local = !self.pid.is_empty() && self.target.to_string() == TARGET;
-        self.metrics.clone().or_else(|| is_local.then(|| METRICS.to_owned()))
+        let urls = self.metrics.as_deref().or(is_local.then_some(METRICS));
+        urls.into_iter().flat_map(|urls| urls.split(','))
     }
 
     /// Whether the API is sure to be that of the server under load: it was named, or both are where they are by default.

@@ -97,6 +97,8 @@ pub(crate) enum Arrivals {
     Uniform,
     /// Exponentially distributed, as of independent senders.
     Poisson,
+    /// Uniform, released every 20 ms: sends share writes, which keeps high rates cheap.
+    Batched,
 }
 
 /// When a message stops counting as in flight.

@@ -80,7 +80,9 @@ pub(crate) fn tester(args: TesterArgs) -> anyhow::Result<()> {
 pub fn serve(listener: &TcpListener, words: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     match understand(words).map_err(anyhow::Error::msg)? {
         Command::Tester(args) => answer(listener, args),
-        Command::Run(_) | Command::Compare(_) | Command::Agent(_) => bail!("that is no tester"),
+        Command::Run(_) | Command::Compare(_) | Command::Agent(_) | Command::GroupWorker => {
+            bail!("that is no tester")
+        }
     }
 }
 
