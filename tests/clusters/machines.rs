@@ -154,6 +154,12 @@ impl Written {
         });
     }
 
+    /// Writes more messages through a node, which may throttle them but must not fail any.
+    pub fn write_with_retries(&mut self, node: &Node, count: usize) {
+        let api = node.api();
+        self.write_by(count, |path, body| api.post_with_retries(path, body));
+    }
+
     fn write_by(&mut self, count: usize, post: impl Fn(&str, &Value)) {
         for _ in 0..count {
             let number = self.messages.len();

@@ -10,9 +10,11 @@
     reason = "a test stops at the first surprise"
 )]
 
+mod bench;
 mod drain;
 mod found;
 mod grow;
+mod large_group;
 mod lose;
 mod machines;
 mod moves;

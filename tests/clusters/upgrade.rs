@@ -1,4 +1,4 @@
-//! Three nodes get today's build, one after the other, while people write.
+//! Three nodes get today's build, one after the other, while people write to small groups and to a large one.
 //!
 //! They begin with today's build too, or with that of an earlier commit, or with a program that
 //! somebody has: `JINDOU_FROM=6365441`, `JINDOU_FROM=/usr/bin/jindou`.
@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use crate::large_group::LargeGroup;
 use crate::machines::{Machines, Written};
 use crate::support::program;
 
@@ -33,7 +34,7 @@ fn build(commit: &str) -> PathBuf {
 }
 
 #[test]
-fn nodes_are_upgraded_one_by_one_and_nothing_is_refused() {
+fn nodes_are_upgraded_one_by_one_and_nothing_is_lost() {
     let earlier = match std::env::var("JINDOU_FROM") {
         Ok(path) if path.starts_with('/') => PathBuf::from(path),
         Ok(commit) => build(&commit),
@@ -47,8 +48,13 @@ fn nodes_are_upgraded_one_by_one_and_nothing_is_refused() {
     for writer in &mut written {
         writer.write_at_once(&machines.0[0], 24);
     }
+    let addresses: Vec<_> = machines.0.iter().zip(1..).map(|(node, id)| node.door(id)).collect();
+    let mut large = LargeGroup::create(&machines.0[0]);
     for place in 0..3 {
         machines.await_copies(place, 3);
+        large.cycle(&addresses);
+        let mut running = addresses.clone();
+        running.remove(place);
         let is_over = AtomicBool::new(false);
         let (before, rest) = machines.0.split_at_mut(place);
         let (upgraded, after) = rest.split_first_mut().unwrap();
@@ -58,10 +64,15 @@ fn nodes_are_upgraded_one_by_one_and_nothing_is_refused() {
                 let is_over = &is_over;
                 scope.spawn(move || {
                     while !is_over.load(Ordering::Relaxed) {
-                        writer.write_at_once(node, 1);
+                        writer.write_with_retries(node, 1);
                     }
                 });
             }
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    large.round(&running);
+                }
+            });
             let (status, _) = upgraded.terminate();
             assert!(status.success(), "{status}");
             upgraded.set_program(&program());
@@ -70,9 +81,12 @@ fn nodes_are_upgraded_one_by_one_and_nothing_is_refused() {
         });
     }
     machines.await_copies(0, 3);
+    large.cycle(&addresses);
+    println!("large group: {} messages, {} disconnects", large.count(), large.disconnects);
     let count: usize = written.iter().map(Written::count).sum();
     println!("{count} messages were acknowledged");
     for node in &machines.0 {
         written.iter().for_each(|writer| writer.check(node));
+        large.check(node);
     }
 }

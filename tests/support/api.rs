@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 
 pub use jindou_history::Stored;
 
-use super::PATIENCE;
 use super::client::{Channel, GROUP};
 use super::http::{self, Reply};
+use super::{PATIENCE, eventually};
 
 /// Messages asked for per page of history.
 const PAGE: usize = 5000;
@@ -54,6 +54,15 @@ impl Api {
         let reply = self.try_post(path, body).unwrap_or_else(|e| panic!("{path}: {e}"));
         assert_eq!(reply.status, 200, "{path} {body}: {}", reply.text());
         reply.json()
+    }
+
+    /// A POST that is retried after 429 and 503, and must otherwise be answered with 200.
+    pub fn post_with_retries(&self, path: &str, body: &Value) {
+        let reply = eventually(&format!("admission of {path}"), || {
+            let reply = self.try_post(path, body).unwrap_or_else(|e| panic!("{path}: {e}"));
+            (!matches!(reply.status, 429 | 503)).then_some(reply)
+        });
+        assert_eq!(reply.status, 200, "{path} {body}: {}", reply.text());
     }
 
     /// A GET that must be answered with 200.

@@ -26,6 +26,8 @@ pub const PERSON: u8 = 1;
 pub const GROUP: u8 = 2;
 /// Reason code of what was accepted.
 pub const SUCCESS: u8 = 1;
+/// Reason code of a retryable rejection.
+pub const RATE_LIMITED: u8 = 22;
 /// Flags of what people write.
 const RED_DOT: Flags = Flags { no_persist: false, red_dot: true, sync_once: false, dup: false };
 

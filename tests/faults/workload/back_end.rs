@@ -342,7 +342,13 @@ impl<'a> BackEnd<'a> {
         let pushed = self.world.pushed.lock().unwrap();
         self.world.plan.readers.iter().all(|reader| {
             // Who was away at the end of a channel need not have been pushed it.
-            let stays = |of: &&Channel| self.world.plan.churn.iter().all(|(moves, _)| moves != *of);
+            let stays = |of: &&Channel| {
+                self.world
+                    .plan
+                    .churn
+                    .iter()
+                    .all(|(group, moving)| group != *of || !moving.contains(&reader.uid))
+            };
             let mine = reader.channels.iter().filter(stays);
             let mine: BTreeSet<_> = mine.map(|of| World::name(&reader.uid, of)).collect();
             lasts.iter().filter(|(channel, _)| mine.contains(channel)).all(|(channel, last)| {

@@ -5,6 +5,9 @@ use std::time::Duration;
 use crate::support::Dice;
 use crate::support::client::{Channel, Transport};
 
+/// Offline members of the large group: too many for the member list to travel with each message.
+const LARGE_GROUP_OFFLINE: usize = 300;
+
 /// How a writer sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
@@ -36,7 +39,7 @@ pub struct Size {
 }
 
 impl Size {
-    /// 50 channels; 100 sends a second of an optimised node, fewer of another.
+    /// 50 channels besides the large group; 100 sends a second of an optimised node, fewer of another.
     pub fn usual() -> Self {
         let rate = crate::support::variable("JINDOU_FAULTS_RATE").map(|rate| rate as f64);
         let rate = rate.unwrap_or(if cfg!(debug_assertions) { 40.0 } else { 100.0 });
@@ -82,6 +85,7 @@ impl Plan {
         for n in 0..size.groups {
             plan.add_group(n, dice);
         }
+        plan.add_large_group();
         for n in 0..size.persons {
             let writer = &mut plan.writers[n % size.writers];
             let reader = &mut plan.readers[(n / size.writers * 5 + n) % size.readers];
@@ -93,6 +97,25 @@ impl Plan {
             shuffle(&mut writer.channels, dice);
         }
         plan
+    }
+
+    /// A group of all writers, all readers and many offline members. It gets half of all joins and leaves.
+    fn add_large_group(&mut self) {
+        let group = Channel::group("large");
+        let mut members = Vec::new();
+        for writer in &mut self.writers {
+            writer.channels.push(group.clone());
+            members.push(writer.uid.clone());
+        }
+        for reader in &mut self.readers {
+            reader.channels.push(group.clone());
+            members.push(reader.uid.clone());
+        }
+        members.extend((0..LARGE_GROUP_OFFLINE).map(|n| format!("offline{n}")));
+        for reader in self.readers.iter().take(self.churn.len()) {
+            self.churn.push((group.clone(), vec![reader.uid.clone()]));
+        }
+        self.groups.push((group, members));
     }
 
     fn add_group(&mut self, n: usize, dice: &mut Dice) {

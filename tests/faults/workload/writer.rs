@@ -9,7 +9,7 @@ use rand_core::RngCore;
 use super::plan::{Way, WriterPlan};
 use super::{AGAIN, GIVE_UP, Phase, Pulse, Route, World};
 use crate::support::api::Api;
-use crate::support::client::{Ack, Channel, Client, Event, SUCCESS};
+use crate::support::client::{Ack, Channel, Client, Event, RATE_LIMITED, SUCCESS};
 use jindou_history::{Attempt, Outcome, TRY_AGAIN};
 
 /// SENDs of one connection on their way at a time.
@@ -182,7 +182,7 @@ impl<'a> Writer<'a> {
             SUCCESS => Outcome::Acked { at: self.world.time(at), id: ack.id, seq: Some(ack.seq) },
             reason => Outcome::Refused { reason },
         };
-        if ack.reason == TRY_AGAIN {
+        if matches!(ack.reason, TRY_AGAIN | RATE_LIMITED) {
             self.again.push_back((Instant::now() + AGAIN, one.wish));
         }
         self.record(one.attempt);
