@@ -2,7 +2,7 @@
 
 use jindou_core::entry::FORMAT;
 
-use crate::{faults::Trouble, planted::Planted, runtime::Dice, workload::Habit};
+use crate::{faults::Trouble, link::Capacity, planted::Planted, runtime::Dice, workload::Habit};
 
 /// How a cluster begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +34,8 @@ pub struct Case {
     pub client_count_max: usize,
     /// Among how many tasks that are ready the next is drawn.
     pub spread: usize,
+    /// Flow control limits are so small that ordinary workloads reach them.
+    pub has_tiny_limits: bool,
     /// A fault that was put in on purpose.
     pub planted: Option<Planted>,
 }
@@ -41,6 +43,16 @@ pub struct Case {
 impl Case {
     /// The case of a seed.
     pub fn of(seed: u64) -> Self {
+        let (mut case, mut rng) = (Self::unconstrained(seed), Dice::of(seed, "flow control"));
+        case.has_tiny_limits = rng.chance(50);
+        if rng.chance(10) && case.allows(Habit::Bursts) {
+            case.habits.push(Habit::Bursts);
+        }
+        case
+    }
+
+    /// The same with default limits, unlimited links and no bursts.
+    pub fn unconstrained(seed: u64) -> Self {
         let mut dice = Dice::of(seed, "case");
         let node_count = *dice.pick(&[1, 3, 3, 3, 3, 3, 3, 5]);
         let slot_count = u16::try_from(dice.between(1, 3)).expect("few");
@@ -64,7 +76,7 @@ impl Case {
             troubles.insert(0, Trouble::Grow);
         }
         let mut chances = Dice::of(seed, "habits");
-        let mut habits = Habit::ALL.to_vec();
+        let mut habits = Habit::COMMON.to_vec();
         habits.retain(|_| chances.chance(25));
         if troubles.contains(&Trouble::Upgrade) {
             // Earlier releases have other rules for most of them.
@@ -79,18 +91,33 @@ impl Case {
             habits,
             client_count_max: usize::MAX,
             spread,
+            has_tiny_limits: false,
             planted: None,
         }
     }
 
     /// The case of a seed with a fault in it that must be found.
     pub fn planted(seed: u64, planted: Planted) -> Self {
-        let mut case = Self { planted: Some(planted), ..Self::of(seed) };
+        let mut case = Self { planted: Some(planted), ..Self::unconstrained(seed) };
         let habit = planted.habit().filter(|habit| !case.habits.contains(habit));
-        if !case.troubles.contains(&Trouble::Upgrade) {
-            case.habits.extend(habit);
-        }
+        case.habits.extend(habit.filter(|habit| case.allows(*habit)));
         case
+    }
+
+    fn allows(&self, habit: Habit) -> bool {
+        // Bursts need scaled-down links, which large payloads do not fit.
+        let conflicts = habit == Habit::Bursts && self.habits.contains(&Habit::Large);
+        !conflicts && !self.troubles.contains(&Trouble::Upgrade)
+    }
+
+    /// The limits of the links; `None`: unlimited.
+    pub fn link_capacity(&self) -> Option<Capacity> {
+        let is_bounded = self.has_tiny_limits || self.habits.contains(&Habit::Bursts);
+        is_bounded.then_some(if self.habits.contains(&Habit::Large) {
+            Capacity { bandwidth: 100_000_000, buffer_size: 64 << 20 }
+        } else {
+            Capacity { bandwidth: 2_000_000, buffer_size: 256 << 10 }
+        })
     }
 
     /// The newest format of entries that the first release on the nodes reads.
@@ -114,6 +141,9 @@ impl Case {
             let mut less = self.clone();
             less.habits.remove(place);
             all.push(less);
+        }
+        if self.has_tiny_limits {
+            all.push(Self { has_tiny_limits: false, ..self.clone() });
         }
         if self.client_count_max > 1 {
             let client_count_max = self.client_count_max.min(4) - 1;

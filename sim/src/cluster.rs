@@ -13,8 +13,9 @@ use jindou_cluster::{CLUSTER_SLOT, control::metadata::Metadata, placement};
 use jindou_core::{
     effect::Event,
     entry::FORMAT,
-    id::{NodeId, SlotId},
+    id::{NodeId, ShardAddr, SlotId},
     notice::tell,
+    request::{Reply, Request, Target, Vars},
     settings::Settings,
 };
 use serde_json::Value;
@@ -22,6 +23,7 @@ use serde_json::Value;
 use crate::{
     case::{Beginning, Case},
     disk::Disk,
+    limits::Limits,
     link::Network,
     node::{Process, Start},
     planted::Planted,
@@ -74,6 +76,7 @@ pub struct Cluster {
     seats: RefCell<BTreeMap<NodeId, Seat>>,
     dice: RefCell<Dice>,
     planted: Option<Planted>,
+    limits: RefCell<Limits>,
     starts: Cell<u64>,
 }
 
@@ -85,7 +88,8 @@ impl Cluster {
     pub async fn found(case: &Case, story: Rc<Story>) -> Rc<Self> {
         let Case { seed, node_count, slot_count, planted, .. } = *case;
         let wires = Rc::new(Wires::new(Dice::of(seed, "wires")));
-        let network = Network::new(wires.clone(), Dice::of(seed, "network"), planted);
+        let network =
+            Network::new(wires.clone(), case.link_capacity(), Dice::of(seed, "network"), planted);
         let cluster = Rc::new(Self {
             wires,
             story,
@@ -97,6 +101,11 @@ impl Cluster {
             seats: RefCell::default(),
             dice: RefCell::new(Dice::of(seed, "nodes")),
             planted,
+            limits: RefCell::new(Limits {
+                are_tiny: case.has_tiny_limits,
+                has_bounded_links: case.link_capacity().is_some(),
+                rng: Dice::of(seed, "limits"),
+            }),
             starts: Cell::new(0),
         });
         let nodes: Vec<NodeId> = (FIRST..).take(node_count).map(NodeId).collect();
@@ -232,6 +241,41 @@ impl Cluster {
         self.slot_count
     }
 
+    /// How often links were reset so far.
+    pub fn link_resets(&self) -> u64 {
+        self.network.resets()
+    }
+
+    fn processes(&self) -> Vec<Rc<Process>> {
+        self.seats.borrow().values().filter_map(|seat| seat.process.clone()).collect()
+    }
+
+    /// The highest term of each Raft group.
+    pub fn terms(&self) -> Vec<u64> {
+        let processes = self.processes();
+        let term = |slot| {
+            let threads = processes.iter().flat_map(|process| &process.threads);
+            threads.filter_map(|thread| Some(thread.groups.status(slot)?.term)).max().unwrap_or(0)
+        };
+        (0..self.slot_count).map(SlotId).chain([CLUSTER_SLOT]).map(term).collect()
+    }
+
+    /// The metrics of every running shard.
+    pub async fn metrics(&self) -> Vec<(ShardAddr, Box<Vars>)> {
+        let mut all = Vec::new();
+        for process in self.processes() {
+            for desk in process.desks.clone() {
+                let shard = desk.id;
+                let request =
+                    async move { desk.request(Target::Shard(shard), Request::Vars).await };
+                if let Some(Reply::Vars(vars)) = self.run_at(&process, request).await {
+                    all.push((ShardAddr { node: process.node, shard }, vars));
+                }
+            }
+        }
+        all
+    }
+
     // ---- what happens to nodes ----
 
     /// Starts a node on its disk.
@@ -273,6 +317,7 @@ impl Cluster {
         let (bell, bell_of_groups) = (fatal.clone(), fatal.clone());
         let start = Start {
             settings: self.settings(node, seat.shard_count),
+            has_congestion: self.limits.borrow().are_tiny,
             clock: seat.clock,
             lanes: Box::new(move |process| disk.open(process, Arc::new(move || bell.notify()))),
             address: seat.address.clone(),
@@ -333,7 +378,8 @@ impl Cluster {
     /// Some starts have bounds so small that what is rare otherwise happens all the time: several
     /// entries of a slot are under way together, and entries wait for rows that left memory.
     fn settings(&self, node: NodeId, shard_count: u16) -> Settings {
-        let (usual, mut dice) = (Settings::default(), self.dice.borrow_mut());
+        let (mut usual, mut dice) = (Settings::default(), self.dice.borrow_mut());
+        self.limits.borrow_mut().apply(&mut usual);
         let has_webhooks = self.habits.contains(&Habit::Webhooks);
         Settings {
             node,

@@ -30,6 +30,7 @@ pub mod control;
 pub mod disk;
 pub mod faults;
 pub mod front;
+pub mod limits;
 pub mod link;
 pub mod node;
 pub mod planted;

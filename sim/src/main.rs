@@ -97,7 +97,7 @@ fn find_planted(options: &Options) -> bool {
 }
 
 fn play_one(seed: u64, options: &Options) -> bool {
-    let mut case = Case { planted: options.with, ..Case::of(seed) };
+    let mut case = options.with.map_or_else(|| Case::of(seed), |fault| Case::planted(seed, fault));
     if options.shrinks {
         case = shrink(&case);
     }

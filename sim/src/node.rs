@@ -47,6 +47,8 @@ const BEGIN_MS: i64 = 1_700_000_000_000;
 pub struct Start {
     /// Of the rules.
     pub settings: Settings,
+    /// Its client output is congested part of the time.
+    pub has_congestion: bool,
     pub clock: Clock,
     /// Its lanes.
     pub lanes: Box<dyn FnOnce(ProcessId) -> Lanes>,
@@ -132,6 +134,7 @@ impl Process {
         let gate = Rc::new(Gate::new(Arc::new(control::Common::new(configured)), positions));
         let common = Rc::new(Common {
             settings: Arc::new(settings),
+            has_congestion: start.has_congestion,
             incarnation: dice.next(),
             gate,
             lanes,

@@ -91,11 +91,13 @@ pub enum Planted {
     UnackedUntold,
     /// What a hook has changed is remembered as changed alone.
     OriginalForgotten,
+    /// Every message carries the member list, and no window limits delivery batches or their retransmission.
+    RetransmissionLoop,
 }
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 34] = [
         Self::AckBeforeFsync,
         Self::VoteNotSaved,
         Self::FsyncIgnored,
@@ -129,6 +131,7 @@ impl Planted {
         Self::DevicesLeft,
         Self::UnackedUntold,
         Self::OriginalForgotten,
+        Self::RetransmissionLoop,
     ];
 
     /// The one of this name.
@@ -149,6 +152,7 @@ impl Planted {
                 Some(Habit::Webhooks)
             }
             Self::OriginalForgotten => Some(Habit::Hook),
+            Self::RetransmissionLoop => Some(Habit::Bursts),
             _ => None,
         }
     }
@@ -169,6 +173,9 @@ impl Planted {
     pub(crate) fn spoil_settings(self, settings: &mut Settings) {
         if self == Self::NoDedupe {
             settings.dedupe_window = DedupeWindow { count_max: 0, ms: 0 };
+        }
+        if self == Self::RetransmissionLoop {
+            (settings.link_window, settings.inline_members_max) = (usize::MAX, usize::MAX);
         }
     }
 

@@ -19,13 +19,17 @@ use crate::{
     history::{self, Violation},
     runtime::{Dice, Executor, sleep, timeout},
     story::{Detail, Story},
-    workload::{Plan, World},
+    workload::{Habit, Plan, World},
 };
 
 /// A cluster that was healed comes to rest by then.
 const TIME_MAX: Duration = Duration::from_secs(900);
 /// Replicas have applied the same by then.
 const EQUAL_MAX_MS: u64 = 20_000;
+/// Messages per writer in the burst into a healthy cluster.
+const BURST_ALONE: usize = 40;
+/// Messages per writer in the burst just before each fault.
+const BURST_BEFORE_FAULT: usize = 15;
 
 /// How a case ended.
 #[derive(Clone, Debug, Default)]
@@ -90,34 +94,59 @@ fn broken(rule: &'static str, text: String) -> Outcome {
 }
 
 async fn whole(case: &Case, story: Rc<Story>) -> Outcome {
-    let seed = case.seed;
     let cluster = Cluster::found(case, story.clone()).await;
     story.tell(|| "all nodes serve".to_owned());
-    let plan = Plan::new(&mut Dice::of(seed, "plan"), case.client_count_max);
+    let outcome = exercise(case, &cluster).await;
+    let outcome = outcome.unwrap_or_else(|Violation { rule, text }| broken(rule, text));
+    for violation in &outcome.violations {
+        story.tell(|| format!("broken: {violation}"));
+    }
+    for node in cluster.nodes() {
+        cluster.kill(node, false);
+    }
+    outcome
+}
+
+/// Runs clients and faults, then checks the history. An error is a violation that ends the run early.
+async fn exercise(case: &Case, cluster: &Rc<Cluster>) -> Result<Outcome, Violation> {
+    let (seed, has_bursts) = (case.seed, case.habits.contains(&Habit::Bursts));
+    let mut plan = Plan::new(&mut Dice::of(seed, "plan"), case.client_count_max);
+    if case.has_tiny_limits {
+        plan.add_offline_members();
+    }
+    if has_bursts {
+        plan.add_crowd();
+    }
     let world = World::new(cluster.clone(), plan, Dice::of(seed, "clients")).await;
     let clients = world.run();
+    if has_bursts {
+        world.check_burst(BURST_ALONE).await?;
+    }
     let mut dice = Dice::of(seed, "pauses");
     let mut faults = Faults::new(&world, Dice::of(seed, "faults"));
     for trouble in &case.troubles {
         sleep(Duration::from_millis(dice.between(200, 4_000))).await;
+        if has_bursts {
+            world.burst(BURST_BEFORE_FAULT).await;
+            sleep(Duration::from_millis(dice.between(0, 80))).await;
+        }
         faults.round(*trouble).await;
     }
-    sleep(Duration::from_millis(dice.between(1_000, 5_000))).await;
-    story.tell(|| "no more faults, and nothing new is sent".to_owned());
-    let history = world.settle(clients).await;
+    if has_bursts {
+        world.check_recovery().await?;
+    } else {
+        sleep(Duration::from_millis(dice.between(1_000, 5_000))).await;
+    }
+    cluster.story.tell(|| "no more faults, and nothing new is sent".to_owned());
+    let (history, undrained) = world.settle(clients).await;
     let limits = history::Limits { is_crowded: true, ..history::Limits::default() };
     let mut violations = history::check_within(&history, &limits);
-    violations.extend(compare(&cluster).await);
-    for violation in &violations {
-        story.tell(|| format!("broken: {violation}"));
-    }
+    violations.extend(compare(cluster).await);
+    violations.extend(undrained);
     let acked =
         |attempt: &&history::Attempt| matches!(attempt.outcome, history::Outcome::Acked { .. });
     let acked = history.attempts.iter().filter(acked).count();
-    for node in cluster.nodes() {
-        cluster.kill(node, false);
-    }
-    Outcome { violations, acked, ..Outcome::default() }
+    Ok(Outcome { violations, acked, ..Outcome::default() })
 }
 
 /// G16: replicas that have applied the same entries hold the same rows.

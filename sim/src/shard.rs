@@ -32,7 +32,8 @@ use crate::{
     control::SimHost,
     disk::Lanes,
     history::CHANGED,
-    link::{Gate, Inbound, Links, Network, Responder},
+    limits::is_output_congested,
+    link::{Gate, Handling, Inbound, Links, Network, Responder},
     planted::Planted,
     runtime::{Dice, Notify, now_ns, sleep, spawn, timeout, yield_now},
     socket::Socket,
@@ -44,6 +45,8 @@ use crate::{
 pub struct Common {
     /// Of the rules.
     pub settings: Arc<Settings>,
+    /// Its client output is congested part of the time.
+    pub has_congestion: bool,
     /// Drawn at the start of the process.
     pub incarnation: u64,
     /// Its disk.
@@ -384,6 +387,8 @@ impl Thread {
                     assert_eq!(self.common.format, FORMAT, "the first release got {event:?}");
                 }
             }
+            inbox.is_output_congested =
+                self.common.has_congestion && is_output_congested(now.mono_ms);
             stepped = self.shard.step(now, &mut inbox, &mut outbox);
             inbox.clear();
             self.perform(&mut outbox);
@@ -467,14 +472,20 @@ impl Thread {
                     let socket = self.desk.sockets.borrow_mut().remove(&conn);
                     socket.into_iter().for_each(|socket| socket.close_from_node());
                 }
+                Effect::Reading { conn, is_paused } => {
+                    let socket = self.desk.sockets.borrow().get(&conn).cloned();
+                    socket.into_iter().for_each(|socket| socket.set_paused(is_paused));
+                }
                 Effect::Send { to, envelope } => {
                     self.common.desks[usize::from(to.0)].push(Event::Envelope(envelope));
                 }
                 Effect::Forward { envelope, .. }
                     if self.common.format < FORMAT && is_new(&envelope) => {}
-                Effect::Forward { to, place, envelope } => self.links.send(to, place, |out| {
-                    link::push(out, &envelope).expect("an envelope can be written");
-                }),
+                Effect::Forward { to, place, envelope } => {
+                    self.links.send(to, place, Handling::of(&envelope), |out| {
+                        link::push(out, &envelope).expect("an envelope can be written");
+                    });
+                }
                 Effect::LeaderKnown { slot, leader } => {
                     self.common.router.learn(slot, leader);
                 }
@@ -504,7 +515,6 @@ impl Thread {
                 Effect::FetchSystems
                 | Effect::CheckToken(_)
                 | Effect::Trace(_)
-                | Effect::Reading { .. }
                 | Effect::Named { .. } => {}
             }
         }

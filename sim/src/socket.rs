@@ -15,12 +15,12 @@ use crate::{
 
 const MICROSECOND: u64 = 1_000;
 
-/// What a client gets from its connection.
+/// What one end gets from its connection.
 #[derive(Debug)]
 pub enum Heard {
-    /// Bytes, as the node wrote them.
+    /// Bytes, as the other end wrote them.
     Bytes(Vec<u8>),
-    /// The node has closed, or its host resets the connection.
+    /// The other end has closed, or its host resets the connection.
     End,
 }
 
@@ -35,6 +35,8 @@ pub struct Socket {
     /// When the last bytes each way arrive.
     there_ns: Cell<u64>,
     back_ns: Cell<u64>,
+    /// While the node has paused reading: what has arrived since.
+    unread: RefCell<Option<Vec<Heard>>>,
 }
 
 impl Socket {
@@ -48,6 +50,7 @@ impl Socket {
             dice: RefCell::new(dice),
             there_ns: Cell::new(0),
             back_ns: Cell::new(0),
+            unread: RefCell::default(),
         });
         let (accepted, desk) = (socket.clone(), desk.clone());
         socket.send(move || {
@@ -75,21 +78,40 @@ impl Socket {
     /// The client writes.
     pub fn write(self: &Rc<Self>, bytes: Vec<u8>) {
         let socket = self.clone();
-        self.send(move || {
-            if let Some((desk, conn)) = &*socket.desk.borrow() {
-                desk.bytes(*conn, &bytes);
-            }
-        });
+        self.send(move || socket.reach_node(Heard::Bytes(bytes)));
     }
 
     /// The client closes.
     pub fn close(self: &Rc<Self>) {
         let socket = self.clone();
-        self.send(move || {
-            if let Some((desk, conn)) = socket.desk.borrow_mut().take() {
-                desk.closed(conn);
+        self.send(move || socket.reach_node(Heard::End));
+    }
+
+    fn reach_node(&self, input: Heard) {
+        if let Some(unread) = &mut *self.unread.borrow_mut() {
+            return unread.push(input);
+        }
+        match input {
+            Heard::Bytes(bytes) => {
+                if let Some((desk, conn)) = &*self.desk.borrow() {
+                    desk.bytes(*conn, &bytes);
+                }
             }
-        });
+            Heard::End => {
+                if let Some((desk, conn)) = self.desk.take() {
+                    desk.closed(conn);
+                }
+            }
+        }
+    }
+
+    /// The node stops or resumes reading. While paused it does not notice a close either.
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        if is_paused {
+            self.unread.borrow_mut().get_or_insert_default();
+        } else {
+            self.unread.take().into_iter().flatten().for_each(|input| self.reach_node(input));
+        }
     }
 
     /// What the client hears next, and when it was there.

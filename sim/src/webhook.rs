@@ -10,7 +10,10 @@ use jindou_core::{
     notice::{Dispatch, WebhookEvent},
 };
 
-use crate::history::{History, Offline, Status, told_online};
+use crate::{
+    history::{History, Offline, Status, told_online},
+    runtime::Executor,
+};
 
 #[derive(Default)]
 pub struct Receiver {
@@ -26,7 +29,8 @@ impl Receiver {
         match &dispatch.what {
             WebhookEvent::Stored(_) => {}
             WebhookEvent::Offline { message, uids } => {
-                let told = uids.iter().map(|uid| Offline { uid: uid.to_string(), id: message.id });
+                let (id, at) = (message.id, Executor::current().now_ns());
+                let told = uids.iter().map(|uid| Offline { uid: uid.to_string(), id, at });
                 self.offline.borrow_mut().extend(told);
             }
             WebhookEvent::Status(item) => {
@@ -45,6 +49,11 @@ impl Receiver {
         let statuses = self.statuses.borrow();
         let online = told_online(&statuses).into_iter().filter(|(_, is_online)| *is_online);
         online.map(|(uid, _)| uid.to_owned()).collect()
+    }
+
+    /// Whether `msg.offline` has named this user since a time.
+    pub fn has_offline_event(&self, uid: &str, since: u64) -> bool {
+        self.offline.borrow().iter().any(|event| event.at >= since && event.uid == uid)
     }
 
     /// Hands over what it knows.

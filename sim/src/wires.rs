@@ -33,13 +33,15 @@ impl Default for Wire {
 /// The wires of a run; clients have none, and reach every host that is there.
 pub struct Wires {
     all: RefCell<BTreeMap<(NodeId, NodeId), Wire>>,
+    /// Until when each direction is transmitting, if bandwidth is bounded.
+    busy_ns: RefCell<BTreeMap<(NodeId, NodeId), u64>>,
     dice: RefCell<Dice>,
 }
 
 impl Wires {
     /// All are good.
     pub fn new(dice: Dice) -> Self {
-        Self { all: RefCell::default(), dice: RefCell::new(dice) }
+        Self { all: RefCell::default(), busy_ns: RefCell::default(), dice: RefCell::new(dice) }
     }
 
     /// Changes one direction.
@@ -63,6 +65,14 @@ impl Wires {
         let way_ns = dice.between(wire.min_us, wire.max_us) * 1_000;
         let is_lost = wire.loss_percent > 0 && dice.chance(wire.loss_percent);
         way_ns + if is_lost { RESEND_MIN_NS } else { 0 }
+    }
+
+    /// Reserves one direction for a transmission, after those reserved before. Returns when it ends.
+    pub fn reserve(&self, (from, to): (NodeId, NodeId), now_ns: u64, duration_ns: u64) -> u64 {
+        let mut all = self.busy_ns.borrow_mut();
+        let busy_ns = all.entry((from, to)).or_default();
+        *busy_ns = now_ns.max(*busy_ns) + duration_ns;
+        *busy_ns
     }
 
     /// A packet that arrives now does not if the wire is cut: when it is sent again.

@@ -12,7 +12,7 @@ use jindou_sim::{
 
 /// Clients only send and read, as when these were found.
 fn plain(seed: u64) -> Case {
-    Case { habits: Vec::new(), ..Case::of(seed) }
+    Case { habits: Vec::new(), ..Case::unconstrained(seed) }
 }
 
 #[track_caller]
@@ -132,13 +132,18 @@ fn a_leader_whose_heir_comes_late_follows_it() {
 #[test]
 fn a_node_that_has_just_started_tells_other_words_under_a_used_number_apart() {
     let habits = vec![Habit::SameNumber, Habit::Webhooks];
-    keeps_promises(&Case { troubles: vec![Rolling], habits, client_count_max: 3, ..Case::of(14) });
+    keeps_promises(&Case {
+        troubles: vec![Rolling],
+        habits,
+        client_count_max: 3,
+        ..Case::unconstrained(14)
+    });
 }
 
 /// Cases as they are drawn, with all that clients do.
 #[track_caller]
 fn holds_as_drawn(seed: u64) {
-    keeps_promises(&Case::of(seed));
+    keeps_promises(&Case::unconstrained(seed));
 }
 
 #[test]

@@ -14,10 +14,15 @@ use jindou_core::{
     id::{NodeId, ShardId, SlotId},
 };
 use jindou_sim::{
-    link::{Inbound, Links, Network, Responder},
+    link::{Capacity, Handling, Inbound, Links, Network, Responder},
     runtime::{Clock, Dice, Executor, ProcessId, WORLD, sleep, spawn},
     wires::{Wire, Wires},
 };
+
+use self::contract::Pair as _;
+
+/// Carries 1,000 of the tests' envelopes per second and buffers 2,000.
+const NARROW: Capacity = Capacity { bandwidth: 24_000, buffer_size: 48_000 };
 
 /// What a shard was told.
 #[derive(Default)]
@@ -61,10 +66,10 @@ struct Pair {
 }
 
 impl Pair {
-    fn start(seed: u64) -> Self {
+    fn start(seed: u64, capacity: Option<Capacity>) -> Self {
         let executor = Executor::new(Dice::of(seed, "executor"));
         let wires = Rc::new(Wires::new(Dice::of(seed, "wires")));
-        let network = Network::new(wires.clone(), Dice::of(seed, "network"), None);
+        let network = Network::new(wires.clone(), capacity, Dice::of(seed, "network"), None);
         let numbers = Rc::default();
         let mut begun = Vec::new();
         for (node, shard_count) in [(1, 1), (2, 2)] {
@@ -122,7 +127,7 @@ impl contract::Pair for Pair {
         self.at_first(|| {
             for number in numbers {
                 let encode = |out: &mut Vec<u8>| out.extend_from_slice(&number.to_le_bytes());
-                self.links.send(NodeId(2), Place::Shard(ShardId(shard)), encode);
+                self.links.send(NodeId(2), Place::Shard(ShardId(shard)), Handling::Normal, encode);
             }
         });
     }
@@ -160,10 +165,37 @@ impl contract::Pair for Pair {
 }
 
 #[test]
+fn pings_and_raft_overtake_buffered_envelopes() {
+    let pair = Pair::start(0, Some(NARROW));
+    pair.wait_for(true);
+    pair.send(0, 0..2_000);
+    assert!(pair.ask(0, "urgent")().is_some());
+    assert!(pair.numbers.borrow().len() < 10);
+    pair.until(|| {
+        assert!(pair.ears.states.borrow().is_empty(), "the links were reset");
+        (pair.numbers.borrow().len() == 2_000).then_some(())
+    });
+    assert!(pair.executor.now_ns() >= 2_000_000_000);
+}
+
+#[test]
+fn overflow_resets_the_link_and_drops_its_buffer() {
+    let pair = Pair::start(0, Some(NARROW));
+    pair.wait_for(true);
+    pair.send(0, 0..2_100);
+    assert_eq!(pair.ask(0, "lost")(), None);
+    pair.wait_for(true);
+    assert!(pair.numbers.take().len() <= 1);
+    pair.send(0, 5_000..5_001);
+    assert_eq!(pair.next(), (0, 5_000));
+}
+
+#[test]
 fn they_keep_what_links_promise() {
     for seed in 0..20 {
-        contract::keep_order(&Pair::start(seed));
-        contract::lose_only_the_end(&Pair::start(seed));
-        contract::answer_or_say_that_they_failed(&Pair::start(seed));
+        let capacity = (seed % 2 == 1).then_some(NARROW);
+        contract::keep_order(&Pair::start(seed, capacity));
+        contract::lose_only_the_end(&Pair::start(seed, capacity));
+        contract::answer_or_say_that_they_failed(&Pair::start(seed, capacity));
     }
 }

@@ -2,7 +2,7 @@
 //! them with `cargo xtask sim --planted 2000`. The seeds are those that did so first; after a change
 //! another one may be needed, so the search goes on from there.
 
-use jindou_sim::{first_to_find, planted::Planted};
+use jindou_sim::{Case, Detail, first_to_find, planted::Planted, play};
 
 /// How far the search goes on.
 const COUNT: u64 = 300;
@@ -27,6 +27,17 @@ const FOUND: &[(Planted, u64)] = &[
     (Planted::TooLargeTaken, 5),
     (Planted::UnackedUntold, 6),
 ];
+
+#[test]
+fn retransmission_loop_prevents_recovery() {
+    let mut cases = (0..30).map(|seed| Case::planted(seed, Planted::RetransmissionLoop));
+    let found = cases.find(|case| {
+        let violations = play(case, Detail::None).violations;
+        violations.iter().any(|violation| violation.rule == "recovery")
+    });
+    let control = found.map(|case| play(&Case { planted: None, ..case }, Detail::None).violations);
+    assert_eq!(control, Some(Vec::new()), "a case must fail with the fault and pass without it");
+}
 
 #[test]
 fn every_fault_that_is_put_in_is_found() {

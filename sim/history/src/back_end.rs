@@ -21,6 +21,8 @@ pub struct Offline {
     pub uid: String,
     /// Of the message.
     pub id: i64,
+    /// When the receiver got the event.
+    pub at: u64,
 }
 
 /// All devices of a user are logged out.
@@ -93,7 +95,7 @@ const SOON: u64 = 1_000_000_000;
 
 /// `msg.offline` also comes for what a main device never acknowledged, unless its user is there again.
 fn check_unacked(history: &History, heal: u64, found: &mut Findings) {
-    let told: BTreeSet<&Offline> = history.offline.iter().collect();
+    let told: BTreeSet<_> = history.offline.iter().map(|event| (event.id, &event.uid)).collect();
     for Unacked { uid, at, ids, .. } in &history.unacked {
         let soon = *at..at + SOON;
         let is_back = history.sessions.iter().any(|s| s.uid == *uid && soon.contains(&s.open));
@@ -101,7 +103,7 @@ fn check_unacked(history: &History, heal: u64, found: &mut Findings) {
             continue;
         }
         for id in ids {
-            if !told.contains(&Offline { uid: uid.clone(), id: *id }) {
+            if !told.contains(&(*id, uid)) {
                 let text = format!("{uid} went at {at} without {id}, and nobody was told");
                 found.add("webhook", text);
             }

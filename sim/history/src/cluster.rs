@@ -145,7 +145,7 @@ fn check_refusals(facts: &Facts<'_>, found: &mut Findings) {
     let members = Members::new(&facts.history.memberships);
     let fits = |attempt: &&Attempt| attempt.payload.len() <= FITS;
     let refused = facts.history.attempts.iter().filter(|attempt| attempt.is_refused());
-    for attempt in refused.filter(fits) {
+    for attempt in refused.filter(fits).filter(|attempt| !attempt.is_rate_limited()) {
         let (channel, sender) = (&attempt.channel, &attempt.sender);
         if members.must(channel, sender, attempt.sent, u64::MAX) {
             let (number, outcome) = (&attempt.client_msg_no, attempt.outcome);
@@ -258,6 +258,7 @@ fn check_graceful(facts: &Facts<'_>, fault: &Fault, found: &mut Findings) {
     };
     let mut failed = facts.messages.iter().filter(|(_, message)| {
         let attempts = message.attempts.iter().filter(|attempt| !is_too_large(attempt));
+        let attempts = attempts.filter(|attempt| !attempt.is_rate_limited());
         let tries = attempts.filter(|attempt| attempt.acked().is_none()).count();
         during(message) && tries > 1
     });

@@ -48,6 +48,7 @@ enum Line {
     Logout(Logout),
     Unacked(Unacked),
     Offline(Offline),
+    NeverOnline(String),
     Settled(u64),
 }
 
@@ -71,6 +72,7 @@ pub fn save(history: &History, path: &Path) -> io::Result<()> {
         .chain(history.logouts.into_iter().map(Line::Logout))
         .chain(history.unacked.into_iter().map(Line::Unacked))
         .chain(history.offline.into_iter().map(Line::Offline))
+        .chain(history.never_online.into_iter().map(Line::NeverOnline))
         .chain([Line::Settled(history.settled)]);
     let mut out = BufWriter::new(File::create(path)?);
     for line in lines {
@@ -102,6 +104,7 @@ pub fn load(path: &Path) -> io::Result<History> {
             Line::Logout(one) => history.logouts.push(one),
             Line::Unacked(one) => history.unacked.push(one),
             Line::Offline(one) => history.offline.push(one),
+            Line::NeverOnline(uid) => history.never_online.push(uid),
             Line::Settled(at) => history.settled = at,
         }
     }

@@ -20,6 +20,7 @@ mod delivery;
 mod file;
 mod list;
 mod log;
+mod offline;
 mod presence;
 mod record;
 mod stream;
@@ -37,7 +38,7 @@ pub use file::{base64, load, save};
 pub use list::{Listing, Place};
 pub use record::{
     Attempt, Conversation, Counts, Fault, Kind, Membership, Outcome, Position, Presence, Push,
-    Read, Session, Silence, Spread, Stored, TRY_AGAIN,
+    RATE_LIMITED, Read, Session, Silence, Spread, Stored, TRY_AGAIN,
 };
 pub use stream::{Append, Stream, StreamSeen, Words};
 
@@ -61,6 +62,8 @@ pub struct History {
     pub logouts: Vec<Logout>,
     pub unacked: Vec<Unacked>,
     pub offline: Vec<Offline>,
+    /// Users that never connect, if `msg.offline` is enabled.
+    pub never_online: Vec<String>,
     /// When everything had settled; 0: it was not waited for.
     pub settled: u64,
 }
@@ -123,6 +126,7 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     list::check(&facts, &mut found);
     stream::check(history, &mut found);
     back_end::check(history, limits, &mut found);
+    offline::check(&facts, &mut found);
     cluster::check(&facts, limits, &mut found);
     found.0
 }

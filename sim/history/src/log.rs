@@ -32,7 +32,9 @@ pub(super) fn gather<'a>(
             ..Message::default()
         });
         message.wanted = message.wanted.min(attempt.wanted);
-        message.sent = message.sent.min(attempt.sent);
+        if !attempt.is_rate_limited() {
+            message.sent = message.sent.min(attempt.sent);
+        }
         if let Outcome::Acked { at, id, seq } = attempt.outcome {
             message.acked = Some(message.acked.map_or(at, |first| first.min(at)));
             for other in &message.attempts {
@@ -102,20 +104,22 @@ fn check_once(settled: &BTreeMap<&str, &Read>, found: &mut Findings) {
 /// G5: what is read was sent, and not refused.
 fn check_known(history: &History, messages: &BTreeMap<Key<'_>, Message<'_>>, found: &mut Findings) {
     let reads = (history.reads.iter())
-        .flat_map(|read| read.messages.iter().map(|stored| (read.channel.as_str(), stored)));
-    let pushes = history.pushes.iter().map(|push| (push.channel.as_str(), &push.message));
-    let mut seen = BTreeSet::new();
-    for (channel, stored) in reads.chain(pushes) {
-        let key = key(channel, stored);
-        if !seen.insert((key, stored.seq, &stored.payload)) {
-            continue;
-        }
+        .flat_map(|read| read.messages.iter().map(|stored| (key(&read.channel, stored), read.end)));
+    let pushes = history.pushes.iter().map(|push| (key(&push.channel, &push.message), push.at));
+    let mut first_seen = BTreeMap::new();
+    for (key, at) in reads.chain(pushes) {
+        let first = first_seen.entry(key).or_insert(at);
+        *first = at.min(*first);
+    }
+    for (key, at) in first_seen {
         let Some(message) = messages.get(&key) else {
             found.add("G5", format!("{key:?} was never sent"));
             continue;
         };
         if message.attempts.iter().all(|attempt| attempt.is_refused()) {
             found.add("G5", format!("{key:?} was refused and is there"));
+        } else if at < message.sent && message.attempts.iter().any(|one| one.is_rate_limited()) {
+            found.add("G5", format!("{key:?} was rejected and appeared before its retry"));
         }
     }
 }
@@ -178,11 +182,12 @@ fn check_real_time(messages: &BTreeMap<Key<'_>, Message<'_>>, found: &mut Findin
 }
 
 /// G6: one connection's sends to a channel keep the order in which they were written. Only messages
-/// with a single attempt count: which of several was taken cannot be told.
+/// with a single attempt that was not rejected count: which of several was taken cannot be told.
 fn check_written_order(messages: &BTreeMap<Key<'_>, Message<'_>>, found: &mut Findings) {
     let mut written: BTreeMap<(u64, &str), Vec<(u64, u32)>> = BTreeMap::new();
     for (key, message) in messages {
-        if let (&[only], Some(seq)) = (message.attempts.as_slice(), message.seq) {
+        let mut attempts = message.attempts.iter().filter(|attempt| !attempt.is_rate_limited());
+        if let (Some(only), None, Some(seq)) = (attempts.next(), attempts.next(), message.seq) {
             written.entry((only.connection, key.0)).or_default().push((only.place, seq));
         }
     }

@@ -72,11 +72,17 @@ pub enum Outcome {
 /// The refusal that asks for another try. What it answers may have been on its way already (a
 /// leader that lost its majority cannot know), so it counts as unknown.
 pub const TRY_AGAIN: u8 = 15;
+/// The rejection under load: this attempt stored nothing, and the client may retry.
+pub const RATE_LIMITED: u8 = 22;
 
 impl Attempt {
-    /// Whether the message was refused for good.
+    /// Whether this attempt definitely stored nothing.
     pub(super) fn is_refused(&self) -> bool {
         matches!(self.outcome, Outcome::Refused { reason } if reason != TRY_AGAIN)
+    }
+
+    pub(super) fn is_rate_limited(&self) -> bool {
+        self.outcome == Outcome::Refused { reason: RATE_LIMITED }
     }
 
     pub(super) fn acked(&self) -> Option<u64> {

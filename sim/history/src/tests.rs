@@ -1,6 +1,7 @@
 //! The checker is itself checked: good histories, and bad ones of every rule made from them.
 
 mod apps;
+mod overload;
 
 use super::*;
 

@@ -19,7 +19,7 @@ use jindou_core::{
 };
 
 use super::{
-    Gate, Host, Inbound, Network,
+    Gate, Handling, Host, Inbound, Network,
     connection::{End, Frame, Link},
     now_ms,
 };
@@ -183,11 +183,17 @@ impl Links {
 
     /// Sends an envelope, which `encode` appends, to a shard of another node; without links it is
     /// dropped.
-    pub fn send(&self, to: NodeId, place: Place, encode: impl FnOnce(&mut Vec<u8>)) {
+    pub fn send(
+        &self,
+        to: NodeId,
+        place: Place,
+        handling: Handling,
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) {
         let Some(link) = self.0.link(to, place) else { return };
         let mut body = Vec::new();
         encode(&mut body);
-        link.send(true, Frame::Envelope(body.into()));
+        link.send(true, Frame::Envelope(body.into(), handling));
     }
 }
 
@@ -265,6 +271,7 @@ impl Shard {
         for link in links {
             link.drop_it();
         }
+        self.network.0.resets.update(|count| count + 1);
         self.inbound.peer(node, PeerState::Down);
     }
 

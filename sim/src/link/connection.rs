@@ -11,11 +11,21 @@ use futures::channel::oneshot;
 use jindou_cluster::GroupId;
 use jindou_core::id::NodeId;
 
-use super::{Inner, Network, bundle::Shard, now_ms};
+use super::{
+    Inner, Network,
+    bundle::Shard,
+    now_ms,
+    output::{Handling, Output},
+};
 use crate::{
     planted::Planted,
     runtime::{Executor, ProcessId, WORLD},
 };
+
+/// The approximate size of a frame without its body.
+const HEADER_SIZE: usize = 16;
+/// A run is aborted after so many overflows: a reset loop takes minutes of CPU time to reach the time limit.
+const OVERFLOWS_MAX: u64 = 500;
 
 pub(super) enum Frame {
     RaftRequest {
@@ -31,17 +41,30 @@ pub(super) enum Frame {
         id: u64,
         body: Bytes,
     },
-    Envelope(Bytes),
+    Envelope(Bytes, Handling),
     /// With the position of the dialler's disk.
     Ping(u64, u64),
     Pong(u64),
+}
+
+impl Frame {
+    /// Bytes on the wire.
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::RaftRequest { body, .. }
+            | Self::ControlRequest { body, .. }
+            | Self::Response { body, .. }
+            | Self::Envelope(body, _) => HEADER_SIZE + body.len(),
+            Self::Ping(..) | Self::Pong(_) => HEADER_SIZE,
+        }
+    }
 }
 
 impl Inner {
     /// Whether an envelope meets a fault that was put in on purpose.
     fn spoils(&self, frame: &Frame, planted: Planted) -> bool {
         self.planted == Some(planted)
-            && matches!(frame, Frame::Envelope(_))
+            && matches!(frame, Frame::Envelope(..))
             && self.dice.borrow_mut().chance(2)
     }
 }
@@ -54,11 +77,16 @@ pub(super) struct End {
     pub(super) shard: Weak<Shard>,
 }
 
-/// One direction of a link: frames come out in the order in which they went in.
+/// One direction of a link: frames come out in the order in which they were transmitted.
 #[derive(Default)]
 struct Pipe {
     queue: RefCell<VecDeque<Frame>>,
     last_ns: Cell<u64>,
+    output: RefCell<Output>,
+    /// When the last frame has left the sender.
+    sent_ns: Cell<u64>,
+    /// Its buffer overflowed: it accepts nothing more, and the reset is scheduled.
+    has_overflowed: Cell<bool>,
 }
 
 /// One connection.
@@ -123,15 +151,62 @@ impl Link {
         );
     }
 
-    pub(super) fn send(self: &Rc<Self>, forth: bool, frame: Frame) {
-        let (pipe, from, to) = if forth {
+    /// The pipe of one direction, with its sender and receiver.
+    fn direction(&self, forth: bool) -> (&Pipe, &End, &End) {
+        if forth {
             (&self.there, &self.dialler, &self.acceptor)
         } else {
             (&self.back, &self.acceptor, &self.dialler)
+        }
+    }
+
+    pub(super) fn send(self: &Rc<Self>, forth: bool, frame: Frame) {
+        let Some(network) = self.network.upgrade() else { return };
+        let Some(capacity) = network.capacity else {
+            return self.transmit(forth, frame, Executor::current().now_ns());
         };
+        let (pipe, from, _) = self.direction(forth);
+        if pipe.has_overflowed.get() {
+            return;
+        }
+        let was_idle = pipe.output.borrow().is_empty();
+        pipe.output.borrow_mut().push(frame);
+        if pipe.output.borrow().envelopes_size() > capacity.buffer_size {
+            pipe.has_overflowed.set(true);
+            network.overflows.update(|count| count + 1);
+            assert!(network.overflows.get() <= OVERFLOWS_MAX, "links overflow in a loop");
+            let link = self.clone();
+            Executor::current().after(from.process, 0, move || link.broken());
+        } else if was_idle {
+            self.flush(forth, capacity.bandwidth);
+        }
+    }
+
+    /// Transmits buffered frames one at a time, until none is left.
+    fn flush(self: &Rc<Self>, forth: bool, bandwidth: u64) {
+        let Some(network) = self.network.upgrade() else { return };
+        let (pipe, from, to) = self.direction(forth);
+        let executor = Executor::current();
+        let (now_ns, mut output) = (executor.now_ns(), pipe.output.borrow_mut());
+        if pipe.sent_ns.get() <= now_ns
+            && let Some(frame) = output.pop()
+        {
+            let duration_ns = frame.size() as u64 * 1_000_000_000 / bandwidth;
+            pipe.sent_ns.set(network.wires.reserve((from.node, to.node), now_ns, duration_ns));
+            self.transmit(forth, frame, pipe.sent_ns.get());
+        }
+        if !output.is_empty() {
+            let (link, wait_ns) = (self.clone(), pipe.sent_ns.get() - now_ns);
+            executor.after(from.process, wait_ns, move || link.flush(forth, bandwidth));
+        }
+    }
+
+    /// Puts a frame on the wire; its last byte leaves at `sent_ns`.
+    fn transmit(self: &Rc<Self>, forth: bool, frame: Frame, sent_ns: u64) {
+        let (pipe, from, to) = self.direction(forth);
         let Some(network) = self.network.upgrade() else { return };
         let executor = Executor::current();
-        let due_ns = executor.now_ns() + network.wires.delay_ns(from.node, to.node);
+        let due_ns = sent_ns + network.wires.delay_ns(from.node, to.node);
         let due_ns = due_ns.max(pipe.last_ns.get());
         pipe.last_ns.set(due_ns);
         if network.spoils(&frame, Planted::LinkForgets) {
@@ -147,11 +222,7 @@ impl Link {
     /// The next frame of a pipe has crossed the wire, if there is one.
     fn arrive(self: Rc<Self>, forth: bool) {
         let Some(network) = self.network.upgrade() else { return };
-        let (pipe, from, to) = if forth {
-            (&self.there, &self.dialler, &self.acceptor)
-        } else {
-            (&self.back, &self.acceptor, &self.dialler)
-        };
+        let (pipe, from, to) = self.direction(forth);
         if let Some(again_ns) = network.wires.stall_ns(from.node, to.node) {
             // Everything behind it is late, too.
             let executor = Executor::current();
@@ -190,7 +261,7 @@ impl Link {
             Frame::ControlRequest { id, body } => {
                 shard.inbound.control(from, true, body, responder(id));
             }
-            Frame::Envelope(body) => {
+            Frame::Envelope(body, _) => {
                 if shard.knows(from, self.dialler.incarnation) {
                     shard.inbound.envelope(from, body);
                 } else {
@@ -226,7 +297,7 @@ impl Link {
             }
             Frame::RaftRequest { .. }
             | Frame::ControlRequest { .. }
-            | Frame::Envelope(_)
+            | Frame::Envelope(..)
             | Frame::Ping(..) => {
                 unreachable!("a request to a dialler")
             }
@@ -270,6 +341,8 @@ impl Link {
         let Some(network) = self.network.upgrade() else { return };
         let forth = to.process == self.acceptor.process;
         let pipe = if forth { &self.there } else { &self.back };
+        // Buffered frames are lost with the connection.
+        pipe.output.take();
         let executor = Executor::current();
         let wire_ns = network.wires.delay_ns(from.node, to.node);
         let due_ns = (executor.now_ns() + wire_ns).max(pipe.last_ns.get());

@@ -4,14 +4,16 @@
 //! A link is one TCP connection: a wire that loses packets makes it late, never disorderly, and
 //! what was sent on a link that one end has given up may still come out at the other. Each shard
 //! dials each shard of every peer; the links of a shard to one node are up or down together.
+//! With a [`Capacity`], frames wait for the wire by traffic class, and a full buffer resets the links.
 //! What the real ones promise is tested in `net/tests/links/`.
 
 mod bundle;
 mod connection;
 mod gate;
+mod output;
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::BTreeMap,
     rc::{Rc, Weak},
     time::Duration,
@@ -21,7 +23,11 @@ use bytes::Bytes;
 use jindou_cluster::GroupId;
 use jindou_core::{effect::PeerState, id::NodeId};
 
-pub use self::{bundle::Links, gate::Gate};
+pub use self::{
+    bundle::Links,
+    gate::Gate,
+    output::{Capacity, Handling},
+};
 use self::{bundle::Shard, connection::Link};
 use crate::{
     planted::Planted,
@@ -55,6 +61,10 @@ pub struct Network(Rc<Inner>);
 struct Inner {
     planted: Option<Planted>,
     wires: Rc<Wires>,
+    /// `None`: bandwidth and buffers are unlimited.
+    capacity: Option<Capacity>,
+    resets: Cell<u64>,
+    overflows: Cell<u64>,
     /// By address.
     hosts: RefCell<BTreeMap<String, Host>>,
     dice: RefCell<Dice>,
@@ -75,9 +85,20 @@ fn now_ms() -> u64 {
 
 impl Network {
     /// Nobody is there yet.
-    pub fn new(wires: Rc<Wires>, dice: Dice, planted: Option<Planted>) -> Self {
+    pub fn new(
+        wires: Rc<Wires>,
+        capacity: Option<Capacity>,
+        dice: Dice,
+        planted: Option<Planted>,
+    ) -> Self {
         let (hosts, dice) = (RefCell::default(), RefCell::new(dice));
-        Self(Rc::new(Inner { planted, wires, hosts, dice }))
+        let (resets, overflows) = (Cell::new(0), Cell::new(0));
+        Self(Rc::new(Inner { planted, wires, capacity, resets, overflows, hosts, dice }))
+    }
+
+    /// How often a shard has reset its links to a peer.
+    pub fn resets(&self) -> u64 {
+        self.0.resets.get()
     }
 
     /// The running process can be dialled from now on, at this address.

@@ -180,7 +180,7 @@ impl BackEnd {
                 continue;
             }
             let channel = self.route.dice.pick(&reader.channels);
-            if world.plan.churn.iter().any(|(of, _)| of == channel) {
+            if world.plan.has_churn(channel) {
                 continue;
             }
             let (uid, name) = (reader.uid.clone(), channel.name(&reader.uid));
@@ -285,7 +285,7 @@ impl BackEnd {
         }
     }
 
-    async fn change(&mut self, group: &Channel, uid: &str, added: bool) {
+    pub(super) async fn change(&mut self, group: &Channel, uid: &str, added: bool) {
         // By the rules of earlier releases who is replaced keeps the conversation.
         let is_replaced = !added && self.world.cluster.is_newest && self.route.dice.chance(50);
         let is_add = added || is_replaced;

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     client::{Event, SUCCESS},
-    history::{Attempt, Outcome, TRY_AGAIN},
+    history::{Attempt, Outcome, RATE_LIMITED, TRY_AGAIN},
 };
 
 /// Who sends them.
@@ -44,8 +44,10 @@ pub(super) async fn by_session(world: Rc<World>) {
             assert_ne!(reason, SUCCESS, "it fits no frame");
             attempt.outcome = Outcome::Refused { reason };
         }
-        let is_told =
-            !matches!(attempt.outcome, Outcome::Unknown | Outcome::Refused { reason: TRY_AGAIN });
+        let is_told = !matches!(
+            attempt.outcome,
+            Outcome::Unknown | Outcome::Refused { reason: TRY_AGAIN | RATE_LIMITED }
+        );
         world.record(|h| h.attempts.push(attempt));
         if is_told {
             return;

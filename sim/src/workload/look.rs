@@ -101,7 +101,7 @@ impl BackEnd {
         let (pushed, plan) = (self.world.pushed.borrow(), &self.world.plan);
         plan.readers.iter().all(|reader| {
             // Who was away at the end of a channel need not have been pushed it.
-            let stays = |of: &&Channel| plan.churn.iter().all(|(moves, _)| moves != *of);
+            let stays = |of: &&Channel| !plan.has_churn(of);
             let mine = reader.channels.iter().filter(stays);
             let mine: BTreeSet<_> = mine.map(|of| of.name(&reader.uid)).collect();
             let due = lasts.iter().filter(|(channel, _)| mine.contains(channel));

@@ -5,10 +5,12 @@
 
 mod api;
 mod back_end;
+mod bursts;
 mod large;
 mod look;
 mod plan;
 mod reader;
+mod recovery;
 mod session;
 mod streams;
 mod visitor;
@@ -24,12 +26,12 @@ use std::{
 use futures::future::join_all;
 use jindou_core::id::NodeId;
 
-use self::back_end::BackEnd;
 pub use self::plan::{Habit, Plan};
+use self::{back_end::BackEnd, bursts::Bursts};
 use crate::{
     client::Channel,
     cluster::Cluster,
-    history::{Fault, History, Kind, Push, Silence, Stored},
+    history::{Fault, History, Kind, Push, Silence, Stored, Violation},
     runtime::{Dice, Executor, sleep},
 };
 
@@ -61,6 +63,7 @@ pub struct World {
     /// Where they go.
     pub cluster: Rc<Cluster>,
     plan: Plan,
+    bursts: Bursts,
     phase: Cell<Phase>,
     connections: Cell<u64>,
     /// Devices of readers that hear what comes: neither away nor still reading what they have missed.
@@ -79,6 +82,7 @@ impl World {
         let world = Rc::new(Self {
             cluster,
             plan,
+            bursts: Bursts::default(),
             phase: Cell::new(Phase::Running),
             connections: Cell::new(1),
             listening: Cell::new(0),
@@ -110,6 +114,9 @@ impl World {
         }
         if self.does(Habit::Streams) {
             clients.changing.push(start(streams::run(self.clone())));
+        }
+        if self.does(Habit::Bursts) {
+            clients.changing.push(start(bursts::churn(self.clone())));
         }
         clients.changing.extend(BackEnd::all(self).into_iter().map(start));
         clients
@@ -193,16 +200,21 @@ impl World {
         self.record(|h| h.silences.push(silence));
     }
 
-    /// Lets everything finish and asks every node how it ended; the whole history.
-    pub async fn settle(self: &Rc<Self>, clients: Clients) -> History {
+    /// Lets everything finish and asks every node how it ended; the whole history, and a violation if a queue
+    /// did not drain.
+    pub async fn settle(self: &Rc<Self>, clients: Clients) -> (History, Option<Violation>) {
         self.phase.set(Phase::Draining);
         join_all(clients.changing).await;
         self.phase.set(Phase::Settling);
         BackEnd::new(self).look_at_the_end().await;
+        let undrained = self.check_drained().await.err();
+        if self.does(Habit::Webhooks) {
+            self.record(|h| h.never_online.clone_from(&self.plan.never_online));
+        }
         self.cluster.receiver.tell(&mut self.history.borrow_mut());
         self.phase.set(Phase::Over);
         join_all(clients.others).await;
-        self.history.take()
+        (self.history.take(), undrained)
     }
 }
 

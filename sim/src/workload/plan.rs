@@ -4,6 +4,15 @@ use std::time::Duration;
 
 use crate::{client::Channel, runtime::Dice};
 
+/// The group that receives bursts.
+pub(super) const CROWD: &str = "crowd";
+/// The writers that send them, and nothing else.
+pub(super) const BURST_WRITERS: [&str; 2] = ["b0", "b1"];
+/// Offline members of that group.
+const CROWD_SIZE: usize = 200;
+/// Long uids make a member list large on the links at little CPU cost.
+const CROWD_UID_SIZE: usize = 120;
+
 /// What clients also do in some runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Habit {
@@ -22,11 +31,13 @@ pub enum Habit {
     Webhooks,
     /// A hook judges what sessions send: it lets pass, changes, or says nothing in time.
     Hook,
+    /// Writers send bursts into a group with many offline members, while members leave and rejoin.
+    Bursts,
 }
 
 impl Habit {
-    /// All of them.
-    pub const ALL: [Self; 7] = [
+    /// Those that one run in four has. Bursts cost more and are rarer.
+    pub const COMMON: [Self; 7] = [
         Self::SameNumber,
         Self::Marks,
         Self::Sleep,
@@ -67,6 +78,8 @@ pub struct Plan {
     pub persons: Vec<(String, String)>,
     /// Groups of which a reader leaves and comes back.
     pub churn: Vec<(Channel, String)>,
+    /// Members that never connect.
+    pub never_online: Vec<String>,
     /// Comes and goes, and belongs to nothing.
     pub visitor: Option<String>,
     /// Between two sends of one writer.
@@ -85,6 +98,7 @@ impl Plan {
             groups: Vec::new(),
             persons: Vec::new(),
             churn: Vec::new(),
+            never_online: Vec::new(),
             visitor: dice.chance(50).then(|| "v".to_owned()),
             pace: Duration::from_millis(dice.between(50, 900)),
         };
@@ -107,6 +121,34 @@ impl Plan {
             plan.persons.push((writer.uid.clone(), reader.uid.clone()));
         }
         plan
+    }
+
+    /// Adds a few members that never connect to every group.
+    pub fn add_offline_members(&mut self) {
+        let uids = ["o0", "o1", "o2"].map(str::to_owned);
+        self.groups.iter_mut().for_each(|(_, members)| members.extend_from_slice(&uids));
+        self.never_online.extend(uids);
+    }
+
+    /// Adds the group and the writers of [`Habit::Bursts`]. All readers are members.
+    pub fn add_crowd(&mut self) {
+        let group = Channel::group(CROWD);
+        let mut members = BURST_WRITERS.map(str::to_owned).to_vec();
+        for uid in members.clone() {
+            self.writers.push(WriterPlan { uid, by_http: false, channels: vec![group.clone()] });
+        }
+        for reader in &mut self.readers {
+            reader.channels.push(group.clone());
+            members.push(reader.uid.clone());
+        }
+        self.never_online.extend((0..CROWD_SIZE).map(|n| format!("{n:o<CROWD_UID_SIZE$}")));
+        members.extend_from_slice(&self.never_online);
+        self.groups.push((group, members));
+    }
+
+    /// Whether members leave and rejoin this channel.
+    pub(super) fn has_churn(&self, channel: &Channel) -> bool {
+        channel.id == CROWD || self.churn.iter().any(|(group, _)| group == channel)
     }
 
     fn add_group(&mut self, n: usize, dice: &mut Dice) {

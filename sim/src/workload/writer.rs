@@ -6,11 +6,12 @@ use jindou_core::id::NodeId;
 
 use super::{
     AGAIN, GIVE_UP, Habit, Phase, Route, World,
+    plan::BURST_WRITERS,
     session::{Session, nanos},
 };
 use crate::{
     client::{Channel, Event, SUCCESS},
-    history::{Attempt, Outcome, TRY_AGAIN},
+    history::{Attempt, Outcome, RATE_LIMITED, TRY_AGAIN},
 };
 
 /// SENDs of one connection on their way at a time.
@@ -19,6 +20,10 @@ const WINDOW: usize = 8;
 const DRAIN_MAX: Duration = Duration::from_secs(40);
 /// What could not be sent in time is sent later, but not what is older than this.
 const BACKLOG: Duration = Duration::from_secs(5);
+/// An idle writer checks its schedule at least this often.
+pub(super) const IDLE_WAIT: Duration = Duration::from_millis(200);
+/// The share of rejected messages that is not retried, so that the checker can verify that they never appear.
+const ABANDON_PERCENT: u64 = 20;
 
 /// A message that a writer wants to be taken.
 #[derive(Clone)]
@@ -74,6 +79,14 @@ impl Writer {
         &self.world.plan.writers[self.at].uid
     }
 
+    fn sends_bursts(&self) -> bool {
+        BURST_WRITERS.contains(&self.uid())
+    }
+
+    fn next_due(&self) -> u64 {
+        if self.sends_bursts() { self.world.bursts.due(self.count) } else { self.due }
+    }
+
     fn is_done(&mut self) -> bool {
         if self.world.phase() < Phase::Draining {
             return false;
@@ -85,10 +98,10 @@ impl Writer {
     /// The next message on the schedule, if it is due.
     fn next_wish(&mut self) -> Option<Wish> {
         let (now, channels) = (self.world.now(), &self.world.plan.writers[self.at].channels);
-        if self.world.phase() > Phase::Running || now < self.due {
+        if self.world.phase() > Phase::Running || now < self.next_due() {
             return None;
         }
-        let wanted = self.due;
+        let wanted = self.next_due();
         let pace = nanos(self.world.plan.pace);
         self.due = (self.due + pace).max(now.saturating_sub(nanos(BACKLOG)));
         let channel = channels[self.count % channels.len()].clone();
@@ -131,7 +144,7 @@ impl Writer {
         let mut flying: VecDeque<Flying> = VecDeque::new();
         loop {
             let again = self.again.front().is_some_and(|(from, _)| *from <= world.now());
-            let wish = match flying.len() < WINDOW {
+            let wish = match flying.len() < WINDOW || self.sends_bursts() {
                 true if again => self.again.pop_front().map(|(_, wish)| wish),
                 true => self.next_wish(),
                 false => None,
@@ -180,8 +193,8 @@ impl Writer {
     /// Until something is to be done.
     fn wait(&self) -> Duration {
         let now = self.world.now();
-        let next = self.again.front().map_or(u64::MAX, |(from, _)| *from).min(self.due);
-        Duration::from_nanos(next.saturating_sub(now).max(1_000_000)).min(AGAIN * 2)
+        let next = self.again.front().map_or(u64::MAX, |(from, _)| *from).min(self.next_due());
+        Duration::from_nanos(next.saturating_sub(now).max(1_000_000)).min(IDLE_WAIT)
     }
 
     fn acked(&mut self, flying: &mut VecDeque<Flying>, place: u64, ack: (u8, i64, u32)) {
@@ -194,8 +207,12 @@ impl Writer {
             SUCCESS => Outcome::Acked { at, id, seq: Some(seq) },
             reason => Outcome::Refused { reason },
         };
-        if reason == TRY_AGAIN {
+        if reason == TRY_AGAIN
+            || (reason == RATE_LIMITED && !self.route.dice.chance(ABANDON_PERCENT))
+        {
             self.again.push_back((at + nanos(AGAIN), one.wish));
+        } else if self.sends_bursts() {
+            self.world.bursts.finish_one(at);
         }
         self.record(one.attempt);
     }
@@ -219,8 +236,12 @@ impl Writer {
             let mut attempt = self.attempt(wish, world.connection(), 0);
             let body =
                 World::message(self.uid(), &wish.channel, &wish.client_msg_no, &wish.payload);
-            let answer = world.post(node, "/message/send", &body).await;
-            let id = answer.and_then(|answer| answer["data"]["message_id"].as_i64());
+            let answer = world.ask(node, "/message/send", &body).await;
+            if let Some((429, _)) = answer {
+                attempt.outcome = Outcome::Refused { reason: RATE_LIMITED };
+            }
+            let answer = answer.filter(|(status, _)| *status == 200);
+            let id = answer.and_then(|(_, answer)| answer["data"]["message_id"].as_i64());
             if let Some(id) = id {
                 attempt.outcome = Outcome::Acked { at: world.now(), id, seq: None };
             }

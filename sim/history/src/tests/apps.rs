@@ -159,7 +159,7 @@ fn who_stays_after_being_logged_out_is_found() {
 #[test]
 fn a_message_that_a_lost_phone_did_not_acknowledge_and_nobody_is_told_of_is_found() {
     let lost = |at, told: &[i64], back: Option<u64>| {
-        let offline = |id: &i64| Offline { uid: "bob".to_owned(), id: *id };
+        let offline = |id: &i64| Offline { uid: "bob".to_owned(), id: *id, at };
         let offline = told.iter().map(offline).collect();
         rules(clustered(), move |h| {
             let first = h.sessions[0].clone();
