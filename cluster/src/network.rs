@@ -11,15 +11,21 @@ use std::{
     future::{Future, ready},
     mem,
     rc::Rc,
+    task::Poll,
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures::{FutureExt, Stream, StreamExt, future::LocalBoxFuture, stream};
+use futures::{
+    FutureExt, Stream, StreamExt,
+    future::LocalBoxFuture,
+    stream::{self, FuturesOrdered},
+};
 use jindou_core::id::NodeId;
 use jindou_storage::Outcome;
 use openraft::{
-    AsyncRuntime, Instant as _, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2,
+    AsyncRuntime, EntryPayload, Instant as _, OptionalSend, RPCTypes, RaftNetworkFactory,
+    RaftNetworkV2,
     base::{BoxFuture, BoxStream},
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::RPCOption,
@@ -41,12 +47,16 @@ use crate::{
     runtime::Instant,
     shared::Transfer,
     state_machine::SnapshotData,
-    types::{GroupId, NOBODY, Node, RaftLogId, Snapshot, TypeConfig, Vote},
+    types::{GroupId, NOBODY, Node, RaftEntry, RaftLogId, Snapshot, TypeConfig, Vote},
     wire::{WireError, WireVote},
 };
 
 /// AppendEntries of one group and target that may be under way at a time.
 const PIPELINE_COUNT_MAX: usize = 16;
+/// No further one is read from the log while this many bytes of entries are unacknowledged.
+const PIPELINE_SIZE_MAX: usize = 1 << 20;
+/// How often during its timeout a request checks for a backlog.
+const BACKLOG_CHECK_COUNT: u32 = 4;
 /// A chunk of a snapshot must be taken within this time.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The installation of a snapshot must end within this time. A large slot takes many minutes, and whoever gives up sends
@@ -79,6 +89,11 @@ pub trait Transport: 'static {
         group: GroupId,
         frame: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, TransportError>>;
+
+    /// Whether frames of the group are waiting for bandwidth on a working link.
+    fn is_backlogged(&self, _to: NodeId, _group: GroupId) -> bool {
+        false
+    }
 }
 
 /// The transport of a node without peers: nobody can be reached.
@@ -148,6 +163,57 @@ fn broken(error: impl ToString) -> RpcError {
     RPCError::Network(NetworkError::from_string(error))
 }
 
+/// Waits for a response. A backlog restarts the timeout: a retry would only queue behind the first copy.
+async fn await_response<T>(
+    mut call: impl Future<Output = T> + Unpin,
+    timeout: Duration,
+    is_backlogged: impl Fn() -> bool,
+) -> Option<T> {
+    let mut check_count = 0;
+    while check_count < BACKLOG_CHECK_COUNT {
+        if let Ok(response) = Runtime::timeout(timeout / BACKLOG_CHECK_COUNT, &mut call).await {
+            return Some(response);
+        }
+        check_count = if is_backlogged() { 0 } else { check_count + 1 };
+    }
+    None
+}
+
+/// Runs calls concurrently within the pipeline's limits, and yields their results in order. Each comes with its size.
+fn pipeline<F: Future>(
+    mut calls: impl Stream<Item = (usize, F)> + Unpin,
+) -> impl Stream<Item = F::Output> {
+    let mut in_flight = FuturesOrdered::new();
+    let (mut in_flight_size, mut has_ended) = (0, false);
+    stream::poll_fn(move |context| {
+        while !has_ended
+            && in_flight.len() < PIPELINE_COUNT_MAX
+            && in_flight_size < PIPELINE_SIZE_MAX
+        {
+            match calls.poll_next_unpin(context) {
+                Poll::Ready(Some((size, call))) => {
+                    in_flight_size += size;
+                    in_flight.push_back(call.map(move |result| (size, result)));
+                }
+                Poll::Ready(None) => has_ended = true,
+                Poll::Pending => break,
+            }
+        }
+        match in_flight.poll_next_unpin(context) {
+            Poll::Ready(Some((size, result))) => {
+                in_flight_size -= size;
+                Poll::Ready(Some(result))
+            }
+            Poll::Ready(None) if has_ended => Poll::Ready(None),
+            Poll::Ready(None) | Poll::Pending => Poll::Pending,
+        }
+    })
+}
+
+fn payload_size(entry: &RaftEntry) -> usize {
+    if let EntryPayload::Normal(bytes) = &entry.payload { bytes.0.len() } else { 0 }
+}
+
 impl Peer {
     /// Sends a request now; the future brings the response.
     fn send(
@@ -161,17 +227,19 @@ impl Peer {
             .map_err(|error| error.to_string())
             .and_then(|request| request.encode().map_err(|error| error.to_string()))
             .map(|frame| self.transport.call(NodeId(target), &self.target_node, self.group, frame));
+        let (transport, group) = (self.transport.clone(), self.group);
+        let is_backlogged = move || transport.is_backlogged(NodeId(target), group);
         async move {
-            match Runtime::timeout(timeout, call.map_err(broken)?).await {
-                Ok(Ok(frame)) => match RaftResponse::decode(&frame).map_err(broken)? {
+            match await_response(call.map_err(broken)?, timeout, is_backlogged).await {
+                Some(Ok(frame)) => match RaftResponse::decode(&frame).map_err(broken)? {
                     RaftResponse::Failed(reason) => Err(broken(reason)),
                     response => Ok(response),
                 },
-                Ok(Err(error @ TransportError::Unreachable(_))) => {
+                Some(Err(error @ TransportError::Unreachable(_))) => {
                     Err(RPCError::Unreachable(Unreachable::new(&error)))
                 }
-                Ok(Err(error)) => Err(broken(error)),
-                Err(_) => Err(RPCError::Timeout(Timeout { action, id, target, timeout })),
+                Some(Err(error)) => Err(broken(error)),
+                None => Err(RPCError::Timeout(Timeout { action, id, target, timeout })),
             }
         }
     }
@@ -330,7 +398,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let (is_cluster, ballot) = (self.group == GroupId::CLUSTER, self.ballot.clone());
         // Each stream begins with a request that asks something. So does that of a heartbeat, which has no other.
         let mut is_first = true;
-        let responses = input
+        let calls = input
             .filter(move |request| {
                 // After that, one without entries only tells of a commit. The next entries do that, too, or a heartbeat
                 // (`election`). But nodes act upon what the cluster's own group says, and a lone voter sends no heartbeats.
@@ -341,14 +409,15 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             .map(move |request| {
                 let prev = request.prev_log_id;
                 let last = request.entries.last().map(|entry| entry.log_id).or(prev);
+                let size = request.entries.iter().map(payload_size).sum();
                 let appended = self.append(request, timeout);
-                async move {
+                (size, async move {
                     let response = appended.await?;
                     let whole = is_whole(&response, last);
                     Ok((response.into_stream_result(prev, last), whole))
-                }
-            })
-            .buffered(PIPELINE_COUNT_MAX);
+                })
+            });
+        let responses = pipeline(calls);
         let until_failure = stream::unfold(Some(Box::pin(responses)), |responses| async move {
             let mut responses = responses?;
             match responses.next().await? {
@@ -414,5 +483,34 @@ fn is_whole(response: &AppendEntriesResponse<TypeConfig>, last: Option<RaftLogId
         AppendEntriesResponse::Success => true,
         AppendEntriesResponse::PartialSuccess(to) => *to == last,
         AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use super::*;
+
+    #[test]
+    fn backlogged_request_does_not_time_out() {
+        let checks = Cell::new(0);
+        let is_backlogged = || checks.replace(checks.get() + 1) < 10;
+        let response = await_response(pending::<()>(), Duration::from_millis(4), is_backlogged);
+        assert_eq!(Runtime::new(1).block_on(response), None);
+        assert_eq!(checks.get(), 10 + BACKLOG_CHECK_COUNT);
+    }
+
+    #[test]
+    fn pipeline_is_limited_in_bytes_and_in_requests() {
+        for (size, window) in [(1, PIPELINE_COUNT_MAX), (PIPELINE_SIZE_MAX / 2, 2), (4 << 20, 1)] {
+            let started = Cell::new(0);
+            let calls = stream::repeat_with(|| (size, ready(started.replace(started.get() + 1))));
+            let mut results = pipeline(calls);
+            for number in 0..3 {
+                assert_eq!(results.next().now_or_never(), Some(Some(number)));
+                assert_eq!(started.get(), number + window);
+            }
+        }
     }
 }
