@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use jindou_net::link::{
+    Reassembler,
     frame::{Frame, FrameError, FrameReader},
     hello::{Challenge, Hello},
 };
@@ -59,4 +60,9 @@ fuzz_target!(|data: &[u8]| {
     assert_eq!(frames(bytes, usize::from(piece)), whole);
     assert_eq!(frames(bytes, 1), whole);
     whole.0.iter().for_each(check);
+    let mut reassembler = Reassembler::new(SIZE_MAX);
+    reassembler.push(bytes);
+    while let Ok(Some(frame)) = reassembler.next_frame() {
+        check(&frame);
+    }
 });

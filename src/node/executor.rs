@@ -6,9 +6,10 @@ use std::sync::{Arc, OnceLock};
 use jindou_cluster::{Groups, Router, control::Common};
 use jindou_core::{
     effect::{Effect, Event, Executor, Place, ReadId},
-    envelope::Envelope,
+    envelope::{Envelope, ShardResponse},
     id::{NodeId, ShardId, SlotId},
     link,
+    request::{Failure, Reply},
     row::Rows,
     trace::Step,
 };
@@ -26,6 +27,8 @@ use crate::log::TRACE;
 
 /// Completions taken in one turn; what is left waits for the next.
 const COMPLETIONS_PER_TURN_MAX: usize = 256;
+/// The largest reply that a congested link takes. Only reads have larger ones.
+const CONGESTED_REPLY_SIZE_MAX: usize = 64 << 10;
 
 pub(super) struct NodeExecutor {
     pub(super) groups: Groups,
@@ -84,7 +87,12 @@ impl Executor for NodeExecutor {
 impl NodeExecutor {
     fn forward(&mut self, to: NodeId, place: Place, envelope: &Envelope) {
         let mut encoded = Ok(());
-        let sent = self.links.send(to, place, |out| encoded = link::push(out, envelope));
+        let sheddable = reply_id(envelope).filter(|_| self.links.is_congested(to, place));
+        let sent = self.links.send(to, place, |out| encoded = encode(out, envelope, sheddable));
+        if matches!(envelope, Envelope::Missed { .. }) {
+            // It must not arrive after the log entry that reports the missed message as delivered (G8).
+            self.links.fence(to, place);
+        }
         // Without a link it is dropped: the shard hears of every link that goes down.
         if let Err(error) = encoded {
             tracing::error!("an envelope for node {} is dropped: {error}", to.0);
@@ -106,6 +114,29 @@ impl NodeExecutor {
             running.wake();
         }
     }
+}
+
+/// The id of the API request that an envelope replies to.
+fn reply_id(envelope: &Envelope) -> Option<u64> {
+    let Envelope::Response { id, response } = envelope else { return None };
+    matches!(**response, ShardResponse::Reply(_)).then_some(*id)
+}
+
+/// Encodes an envelope. No window limits replies, so a large one to the request `sheddable` becomes a retryable rejection.
+fn encode(
+    out: &mut Vec<u8>,
+    envelope: &Envelope,
+    sheddable: Option<u64>,
+) -> Result<(), link::LinkError> {
+    let start = out.len();
+    link::push(out, envelope)?;
+    if let Some(id) = sheddable.filter(|_| out.len() - start > CONGESTED_REPLY_SIZE_MAX) {
+        out.truncate(start);
+        out.shrink_to(start + CONGESTED_REPLY_SIZE_MAX);
+        let response = Box::new(ShardResponse::Reply(Reply::Failed(Failure::Busy)));
+        link::push(out, &Envelope::Response { id, response })?;
+    }
+    Ok(())
 }
 
 fn trace(step: &Step) {
@@ -158,6 +189,20 @@ fn rows_of(result: Result<Outcome, StorageError>) -> Rows {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn congestion_rejects_only_large_replies() -> Result<(), link::LinkError> {
+        let reply =
+            |reply| Envelope::Response { id: 7, response: Box::new(ShardResponse::Reply(reply)) };
+        let (small, large) =
+            (reply(Reply::Done), reply(Reply::List(vec![("uid".into(), 0); 10_000])));
+        let mut out = Vec::new();
+        encode(&mut out, &small, reply_id(&small))?;
+        encode(&mut out, &large, reply_id(&large))?;
+        encode(&mut out, &large, None)?;
+        assert!(link::decode(&out.into())? == [small, reply(Reply::Failed(Failure::Busy)), large]);
+        Ok(())
+    }
 
     #[test]
     fn a_read_that_went_wrong_never_looks_empty() {

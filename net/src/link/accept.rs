@@ -60,7 +60,11 @@ impl Accepted {
         self.wire.cut();
     }
 
-    fn from(&self) -> ShardAddr {
+    pub(super) fn is_over(&self) -> bool {
+        self.is_over.get()
+    }
+
+    pub(super) fn from(&self) -> ShardAddr {
         ShardAddr { node: self.info.node, shard: ShardId(self.info.shard) }
     }
 
@@ -157,14 +161,14 @@ impl Inner {
     }
 
     /// Hands over what was held until the incarnation was known.
-    pub(crate) fn release_held(&self, node: NodeId, incarnation: u64) {
+    pub(crate) fn release_held(self: &Rc<Self>, node: NodeId, incarnation: u64) {
         let all = self.accepted.borrow().clone();
         for accepted in all {
             if accepted.node() == node && accepted.incarnation() == incarnation {
                 accepted.held_size.set(0);
                 let held = std::mem::take(&mut *accepted.held.borrow_mut());
                 for body in held {
-                    self.inbound.envelopes(accepted.from(), body);
+                    self.take_envelopes(&accepted, body);
                 }
             }
         }
@@ -176,7 +180,11 @@ impl Inner {
         peers.get(&node).is_none_or(|peer| peer.incarnation == Some(incarnation))
     }
 
-    fn on_dialler_frame(&self, accepted: &Accepted, frame: Frame) -> Result<(), WireError> {
+    fn on_dialler_frame(
+        self: &Rc<Self>,
+        accepted: &Rc<Accepted>,
+        frame: Frame,
+    ) -> Result<(), WireError> {
         let (info, size_max) = (&accepted.info, self.settings.body_size_max());
         let is_member = info.purpose == Purpose::Bundle;
         match frame {
@@ -194,10 +202,10 @@ impl Inner {
             }
             Frame::Envelopes(body) if is_member => {
                 if self.is_known(info.node, info.incarnation) {
-                    self.inbound.envelopes(accepted.from(), body);
+                    self.take_envelopes(accepted, body);
                 } else {
                     let size = accepted.held_size.get() + body.len();
-                    if size > self.settings.output_size_max {
+                    if size > self.settings.accepted_size_max {
                         return Err(WireError::TooSlow(size));
                     }
                     accepted.held_size.set(size);
@@ -218,6 +226,7 @@ impl Inner {
             | Frame::RaftRequest { .. }
             | Frame::RaftResponse { .. }
             | Frame::Envelopes(_)
+            | Frame::Fragment { .. }
             | Frame::ControlResponse { .. } => {
                 return Err(FrameError::OutOfPlace(frame.kind()).into());
             }
@@ -249,7 +258,7 @@ pub(crate) async fn serve(inner: Rc<Inner>, fuse: Rc<Fuse>, greeted: Greeted, gr
     let Greeted { stream, address, hello, session } = greeted;
     let settings = &inner.settings;
     let (wire, mut reading) =
-        Wire::new(stream, fuse, &inner.flusher, settings.output_size_max, Rc::default(), session);
+        Wire::new(stream, fuse, &inner.flusher, settings.accepted_size_max, Rc::default(), session);
     let welcome = welcome(&inner, &wire, &mut reading, address, &hello).await;
     let (info, held) = match welcome {
         Ok(welcome) => welcome,
@@ -286,8 +295,17 @@ pub(crate) async fn serve(inner: Rc<Inner>, fuse: Rc<Fuse>, greeted: Greeted, gr
         inner.kick(info.node);
     }
     let _ = accepted.wire.queue(&Frame::Welcome);
+    // A version 1 peer cannot ping in the middle of a frame. Its groups must not start elections for that.
+    let on_progress = || {
+        if info.purpose == Purpose::Bundle {
+            inner.inbound.heard(info.node, inner.now_ms());
+        }
+    };
     let error = loop {
-        let frame = accepted.wire.read_frame(&mut reading).await;
+        while inner.intake.is_full() && inner.intake.has_frames_of(&accepted) {
+            inner.handle.pause().await;
+        }
+        let frame = accepted.wire.read_frame_with(&mut reading, on_progress).await;
         if accepted.is_over.get() {
             break WireError::Closed;
         }
@@ -297,6 +315,9 @@ pub(crate) async fn serve(inner: Rc<Inner>, fuse: Rc<Fuse>, greeted: Greeted, gr
         }
     };
     tracing::debug!(node = info.node.0, shard = info.shard, %error, "a link has ended");
+    while !accepted.is_over() && inner.intake.has_frames_of(&accepted) {
+        inner.handle.pause().await;
+    }
     accepted.end();
     inner.let_go(&accepted);
 }

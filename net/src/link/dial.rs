@@ -22,7 +22,8 @@ use super::{
     frame::{Frame, FrameError},
     fuse::Fuse,
     hello::{
-        Challenge, Disks, Hello, Prover, Purpose, Side, VERSION_MAX, VERSION_MIN, is_proof, prove,
+        Challenge, Disks, Hello, Prover, Purpose, Side, VERSION_FRAGMENTS, VERSION_MAX,
+        VERSION_MIN, is_proof, prove,
     },
     identity::{Arrival, HelloInfo},
     tls::{Session, TlsFault, peer_name},
@@ -192,6 +193,9 @@ async fn open_at(inner: &Rc<Inner>, address: SocketAddr, dial: &Dial) -> Result<
     match say_hello(inner, &wire, &mut reading, dial, address).await {
         Ok(info) => {
             wire.fuse().set(None);
+            if info.version >= VERSION_FRAGMENTS {
+                wire.enable_fragments();
+            }
             reading.set_size_max(settings.frame_size_max);
             Ok(Open { wire, reading, info })
         }

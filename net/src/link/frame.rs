@@ -14,6 +14,7 @@
 //! | RaftRequest, ControlRequest | dialer | id u64, (group u16,) bytes |
 //! | RaftResponse, ControlResponse | acceptor | the request's id u64, bytes |
 //! | Envelopes | dialer | what the sender encoded, one after the other |
+//! | Fragment (version 2) | dialer | stream u8, the next bytes of that stream's frames |
 
 use bytes::Bytes;
 
@@ -44,6 +45,7 @@ pub enum Kind {
     Envelopes = 10,
     ControlRequest = 11,
     ControlResponse = 12,
+    Fragment = 13,
 }
 
 /// A frame as it came.
@@ -99,6 +101,8 @@ pub enum Frame {
         /// The response.
         body: Bytes,
     },
+    /// A part of other frames; see [`super::Reassembler`].
+    Fragment { stream: u8, bytes: Bytes },
 }
 
 /// Why the bytes of a peer are no frames. The link is closed.
@@ -136,6 +140,7 @@ impl Kind {
             10 => Self::Envelopes,
             11 => Self::ControlRequest,
             12 => Self::ControlResponse,
+            13 => Self::Fragment,
             _ => return None,
         })
     }
@@ -153,6 +158,9 @@ impl Frame {
             Kind::Challenge => Self::Challenge(body),
             Kind::Proof => Self::Proof(body),
             Kind::Welcome => Self::Welcome,
+            Kind::Fragment => {
+                Self::Fragment { stream: *body.first().ok_or(short)?, bytes: body.slice(1..) }
+            }
             Kind::Refusal => Self::Refusal(Refusal::decode(&body).ok_or(short)?),
             Kind::Ping => Self::Ping {
                 time_ms: take_u64(&mut body).ok_or(short)?,
@@ -185,6 +193,10 @@ impl Frame {
             | Self::Proof(body)
             | Self::Envelopes(body) => out.extend_from_slice(body),
             Self::Welcome => {}
+            Self::Fragment { stream, bytes } => {
+                out.push(*stream);
+                out.extend_from_slice(bytes);
+            }
             Self::Refusal(refusal) => refusal.encode(out),
             Self::Ping { time_ms, disk } => {
                 out.extend_from_slice(&time_ms.to_le_bytes());
@@ -212,6 +224,7 @@ impl Frame {
             | Self::Challenge(body)
             | Self::Proof(body)
             | Self::Envelopes(body)
+            | Self::Fragment { bytes: body, .. }
             | Self::RaftRequest { body, .. }
             | Self::RaftResponse { body, .. }
             | Self::ControlRequest { body, .. }
@@ -239,6 +252,7 @@ impl Frame {
             Self::Envelopes(_) => Kind::Envelopes,
             Self::ControlRequest { .. } => Kind::ControlRequest,
             Self::ControlResponse { .. } => Kind::ControlResponse,
+            Self::Fragment { .. } => Kind::Fragment,
         }
     }
 }
@@ -364,6 +378,7 @@ mod tests {
             Frame::Refusal(Refusal::new(RefusalCode::NotMember, "let it join first")),
             Frame::Ping { time_ms: u64::MAX, disk: 7 },
             Frame::Pong(3),
+            Frame::Fragment { stream: 1, bytes: body.clone() },
             Frame::RaftRequest { id: 9, group: 513, body: body.clone() },
             Frame::RaftResponse { id: 9, body: body.clone() },
             Frame::Envelopes(Bytes::from(vec![5; LARGE_SIZE * 2])),

@@ -22,7 +22,9 @@ pub const MAGIC: [u8; 4] = *b"JNDU";
 /// The oldest version that this node speaks.
 pub const VERSION_MIN: u8 = 1;
 /// The newest.
-pub const VERSION_MAX: u8 = 1;
+pub const VERSION_MAX: u8 = 2;
+/// The first version with fragments.
+pub(crate) const VERSION_FRAGMENTS: u8 = 2;
 /// A refusal's text is cut to this many bytes.
 const TEXT_SIZE_MAX: usize = 1024;
 /// HMAC-SHA256.
@@ -445,8 +447,8 @@ mod tests {
     fn the_lower_of_both_versions_is_spoken() {
         let with = |min, max| Hello { version_min: min, version_max: max, ..hello() }.version();
         assert_eq!(with(1, 1), Some(1));
-        assert_eq!(with(1, 9), Some(1));
-        assert_eq!(with(2, 9), None);
+        assert_eq!(with(1, 9), Some(2));
+        assert_eq!(with(3, 9), None);
         assert_eq!(with(0, 0), None);
     }
 

@@ -10,10 +10,11 @@
 //!
 //! The links of a shard to one node are its *bundle*. A bundle is up when all its links are open;
 //! when one fails, all are reset, the peer is told down, and they are dialled again. So between
-//! [`PeerState::Up`] and [`PeerState::Down`] everything that is sent to a shard arrives in order,
-//! and nothing arrives after a loss. What is sent while there is no bundle is dropped.
+//! [`PeerState::Up`] and [`PeerState::Down`] the envelopes for a shard arrive in order, as do the frames
+//! of each Raft group, and neither continues after a loss. What is sent while there is no bundle is dropped.
 //!
 //! - Links are pinged; a peer that does not answer in time is down.
+//! - Pings and Raft overtake envelopes, at the sender (`output`) and at the receiver (`intake`).
 //! - Every frame and every output has a bound. A peer that does not read costs its own bundle.
 //! - One port per node: each shard accepts on it, reads the hello, and hands the socket over to the
 //!   shard that it wants.
@@ -30,8 +31,10 @@ mod fuse;
 mod greet;
 pub mod hello;
 mod identity;
+mod intake;
 mod output;
 mod peer;
+mod reassembly;
 mod status;
 mod tick;
 pub(crate) mod tls;
@@ -45,10 +48,12 @@ use std::{
     net::{SocketAddr, TcpListener},
     rc::Rc,
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
 use jindou_core::{
+    budget::Queue,
     effect::{PeerState, Place},
     id::{NodeId, ShardAddr, ShardId},
 };
@@ -59,6 +64,7 @@ use self::{
     fuse::Fuses,
     greet::Doorman,
     identity::{Arrival, Door},
+    intake::Intake,
     output::BATCH_SIZE,
     peer::{Bundle, Outgoing, Peer},
     waiters::Waiters,
@@ -67,6 +73,7 @@ use self::{
 pub use self::{
     hello::{Disks, Purpose, Refusal, RefusalCode},
     identity::{Gatekeeper, HelloInfo, Identity, Secret},
+    reassembly::Reassembler,
     status::LinkStatus,
     tls::{LinkTls, NotOfNode, PemFile, TlsError},
 };
@@ -82,6 +89,10 @@ use crate::{
 const ARRIVAL_COUNT_MAX: usize = 1024;
 /// Arrivals taken per turn.
 const TAKE_COUNT_MAX: usize = 64;
+/// A link is congested when its envelopes wait longer than this.
+const CONGESTED_DELAY: Duration = Duration::from_millis(500);
+/// A link that holds less is not congested by the backlog of other links.
+const FAIR_SIZE: usize = 256 << 10;
 
 /// Who a node is, and the bounds and times of its links. Sizes in bytes, times in milliseconds.
 #[derive(Clone, Debug)]
@@ -109,8 +120,10 @@ pub struct LinkSettings {
     pub pause_max_ms: u64,
     /// The largest frame.
     pub frame_size_max: usize,
-    /// Output that may wait on one link; with more its bundle is reset.
+    /// The last resort against a producer that ignores congestion: with more output on a dialled link, its bundle is reset.
     pub output_size_max: usize,
+    /// Responses, or envelopes of an unknown incarnation, that may wait on an accepted link before it is closed.
+    pub accepted_size_max: usize,
     /// Sockets that have not said hello yet, per shard; further ones are closed at once.
     pub greeting_count_max: usize,
     /// Looked at when a socket comes; it holds no place.
@@ -136,7 +149,8 @@ impl LinkSettings {
             pause_min_ms: 50,
             pause_max_ms: 1_000,
             frame_size_max: 16 << 20,
-            output_size_max: 64 << 20,
+            output_size_max: 256 << 20,
+            accepted_size_max: 64 << 20,
             greeting_count_max: 256,
             admission: Admission::new(0, 0),
             tls: None,
@@ -178,8 +192,8 @@ pub type Responder = Box<dyn FnOnce(Bytes)>;
 /// What comes from links. Called on the shard's thread, also from within [`Links`]' own methods:
 /// so it must not call back into what called those, but queue (as [`Handle::push`] does).
 pub trait LinkInbound {
-    /// A raft frame for a group's replica here. Frames of one shard come in the order in which it
-    /// sent them; responses may be given in any order.
+    /// A raft frame for a group's replica here. Frames of one group come in the order in which they
+    /// were sent; responses may be given in any order.
     fn raft(&self, from: NodeId, group: u16, frame: Bytes, respond: Responder);
     /// What a shard sent with [`Links::send`], one or more envelopes, one after the other, in
     /// order.
@@ -188,7 +202,7 @@ pub trait LinkInbound {
     fn control(&self, from: HelloInfo, body: Bytes, respond: Responder);
     /// The links to a node came up or went down, or it counts as dead.
     fn peer(&self, node: NodeId, state: PeerState);
-    /// A ping of a node came; called before it is answered.
+    /// A ping of a node came; called before it is answered. Also called while a large frame delays pings.
     fn heard(&self, from: NodeId, mono_ms: u64);
     /// Every shard of the node that has slots in common with this one has answered pings sent at `sent_mono_ms` (this
     /// node's clock) or later.
@@ -206,6 +220,7 @@ pub(crate) struct Inner {
     accepted: RefCell<Vec<Rc<Accepted>>>,
     flusher: Flusher,
     fuses: Fuses,
+    intake: Intake,
     lookups: Waiters<io::Result<Vec<SocketAddr>>>,
     controls: Waiters<Result<(NodeId, Bytes), LinkError>>,
     listening: RefCell<Vec<Rc<Listening>>>,
@@ -256,6 +271,7 @@ impl Links {
             accepted: RefCell::default(),
             flusher: flusher.clone(),
             fuses: Fuses::default(),
+            intake: Intake::default(),
             lookups: Waiters::default(),
             controls: Waiters::default(),
             listening: RefCell::default(),
@@ -316,8 +332,35 @@ impl Links {
         }
     }
 
+    /// Keeps later Raft frames from overtaking the envelopes that are queued on this link.
+    pub fn fence(&self, to: NodeId, place: Place) {
+        if let Some(wire) = self.wire(to, place) {
+            wire.fence();
+        }
+    }
+
+    /// Whether producers without a window should hold back: the link is slow, or the shard's links exceed their budget.
+    pub fn is_congested(&self, to: NodeId, place: Place) -> bool {
+        let Inner { handle, settings, .. } = &*self.0;
+        let limit = handle.0.settings.budget.limit(Queue::LinkOutput);
+        self.wire(to, place).filter(|wire| wire.size() > FAIR_SIZE).is_some_and(|wire| {
+            handle.counters().link_output_size.get() > limit as u64
+                || wire.size() > settings.output_size_max / 4
+                || wire.output().envelope_delay() > CONGESTED_DELAY
+        })
+    }
+
+    /// Whether a large request of this Raft group is still queued.
+    pub fn is_backlogged(&self, to: NodeId, group: u16, place: Place) -> bool {
+        self.wire(to, place).is_some_and(|wire| wire.output().has_bulk_of(group))
+    }
+
+    fn wire(&self, to: NodeId, place: Place) -> Option<Rc<wire::Wire>> {
+        Some(Rc::clone(&self.0.bundle(to)?.link(place)?.wire))
+    }
+
     /// Sends a raft frame to a group's replica on another node, on the link to the shard of
-    /// `place`. It is queued now, not at the first poll: frames to one shard arrive in the order of
+    /// `place`. It is queued now, not at the first poll: frames of one group arrive in the order of
     /// the calls. Timing out is the caller's business; a future that is dropped forgets the answer.
     pub fn call(
         &self,

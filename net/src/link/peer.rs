@@ -371,6 +371,7 @@ impl Inner {
             | Frame::Ping { .. }
             | Frame::RaftRequest { .. }
             | Frame::Envelopes(_)
+            | Frame::Fragment { .. }
             | Frame::ControlRequest { .. } => {
                 return Err(FrameError::OutOfPlace(frame.kind()).into());
             }

@@ -1,12 +1,11 @@
 //! One socket of a link: what waits to leave, and the task that sends it.
 //!
-//! One send is in flight; everything queued meanwhile goes out in the next. Pings and their
-//! answers overtake what waits, at the bounds of frames, so that a burst does not pass for
-//! silence. This is also the seam for TLS: bytes are sealed in [`send`] and opened in
+//! One send is in flight; everything queued meanwhile goes out in the next. [`Output`] decides
+//! the order. This is also the seam for TLS: bytes are sealed in [`send`] and opened in
 //! [`Wire::read_frame`], nowhere else. What waits is plaintext, and counted as such.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, Ref, RefCell},
     io,
     net::Shutdown,
     rc::Rc,
@@ -17,8 +16,8 @@ use monoio::{buf::IoBuf, net::TcpStream};
 use socket2::Socket;
 
 use super::{
-    Refusal,
-    frame::{self, Frame, FrameError, FrameReader, HANDSHAKE_SIZE_MAX},
+    Reassembler, Refusal,
+    frame::{Frame, FrameError, HANDSHAKE_SIZE_MAX},
     fuse::Fuse,
     output::Output,
     tls::{Session, TlsFault},
@@ -35,8 +34,10 @@ const READ_SIZE: usize = 64 << 10;
 const AT_ONCE_SIZE_MAX: usize = 1 << 20;
 /// A chunk over this size leaves in pieces.
 const PIECE_SIZE: usize = 256 << 10;
+/// The size of a send while the kernel's buffer is full: what a ping or a Raft frame waits for at most.
+const BLOCKED_PIECE_SIZE: usize = 64 << 10;
 /// Reads after which others have a turn.
-const READ_COUNT_MAX: u32 = 4;
+const READ_COUNT_MAX: u32 = 16;
 /// What the kernel holds of our output beyond what is on its way, so that pings need not wait
 /// behind megabytes.
 const UNSENT_SIZE: u32 = 128 << 10;
@@ -125,13 +126,15 @@ pub(crate) struct Wire {
     size_max: usize,
     /// What has left since the runtime last sent something.
     at_once_size: Cell<usize>,
+    /// The kernel's buffer has been full since the output was last empty.
+    is_blocked: Cell<bool>,
     is_dirty: Cell<bool>,
     is_cut: Cell<bool>,
     /// FIN when all has left.
     is_finishing: Cell<bool>,
     /// When bytes came last.
     heard_ms: Cell<u64>,
-    /// When a piece of a large chunk left last.
+    /// When a piece of a backlog left last.
     moved_ms: Cell<u64>,
     traffic: RefCell<Rc<Traffic>>,
 }
@@ -139,9 +142,11 @@ pub(crate) struct Wire {
 /// The reading end: the half, and what was read too far.
 pub(crate) struct Reading {
     half: ReadHalf,
-    reader: FrameReader,
+    reader: Reassembler,
     turn: u64,
     count: u32,
+    /// The previous read filled its buffer, so more is probably waiting.
+    was_full: bool,
 }
 
 impl Reading {
@@ -183,6 +188,7 @@ impl Wire {
             size: Cell::new(0),
             size_max,
             at_once_size: Cell::new(0),
+            is_blocked: Cell::new(false),
             is_dirty: Cell::new(false),
             is_cut: Cell::new(false),
             is_finishing: Cell::new(false),
@@ -190,8 +196,13 @@ impl Wire {
             moved_ms: Cell::new(0),
             traffic: RefCell::new(traffic),
         });
-        let reading =
-            Reading { half, reader: FrameReader::new(HANDSHAKE_SIZE_MAX), turn: 0, count: 0 };
+        let reading = Reading {
+            half,
+            reader: Reassembler::new(HANDSHAKE_SIZE_MAX),
+            turn: 0,
+            count: 0,
+            was_full: false,
+        };
         (wire, reading)
     }
 
@@ -213,6 +224,18 @@ impl Wire {
         self.size.get()
     }
 
+    pub(super) fn output(&self) -> Ref<'_, Output> {
+        self.output.borrow()
+    }
+
+    pub(super) fn enable_fragments(&self) {
+        self.output.borrow_mut().may_fragment = true;
+    }
+
+    pub(super) fn fence(&self) {
+        self.output.borrow_mut().fence();
+    }
+
     fn set_size(&self, size: usize) {
         let total = &self.flusher.0.handle.counters().link_output_size;
         total.set(total.get() + size as u64 - self.size.replace(size) as u64);
@@ -223,8 +246,8 @@ impl Wire {
         self.heard_ms.get()
     }
 
-    /// When the other end has shown a sign of life: it sent something, or took a piece of a large
-    /// chunk, behind which pings wait.
+    /// When the other end has shown a sign of life: it sent something, or took a piece of a backlog,
+    /// behind which pings may wait.
     pub(crate) fn alive_ms(&self) -> u64 {
         self.heard_ms.get().max(self.moved_ms.get())
     }
@@ -260,7 +283,7 @@ impl Wire {
     fn put<T>(
         self: &Rc<Self>,
         size: usize,
-        put: impl FnOnce(&mut Output) -> (usize, T),
+        put: impl FnOnce(&mut Output) -> T,
     ) -> Result<Option<T>, WireError> {
         if self.is_cut.get() || self.is_finishing.get() {
             return Ok(None);
@@ -268,21 +291,17 @@ impl Wire {
         if self.size.get() + size > self.size_max {
             return Err(WireError::TooSlow(self.size.get()));
         }
-        let (size, result) = put(&mut self.output.borrow_mut());
-        self.set_size(self.size.get() + size);
+        let mut output = self.output.borrow_mut();
+        let sending_size = self.size.get() - output.size();
+        let result = put(&mut output);
+        self.set_size(sending_size + output.size());
         self.mark();
         Ok(Some(result))
     }
 
     /// Queues a frame. Does nothing on a socket that was cut off.
     pub(crate) fn queue(self: &Rc<Self>, frame: &Frame) -> Result<(), WireError> {
-        let is_urgent = matches!(frame, Frame::Ping { .. } | Frame::Pong(_));
-        self.put(frame.body_size(), |output| {
-            let out = if is_urgent { &mut output.urgent } else { output.tail() };
-            let before = out.len();
-            frame.encode(out);
-            (out.len() - before, ())
-        })?;
+        self.put(frame.body_size(), |output| output.push(frame))?;
         self.count_out(Some(frame));
         Ok(())
     }
@@ -294,22 +313,7 @@ impl Wire {
         max: usize,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Option<usize>, WireError> {
-        let size = self.put(0, |output| {
-            let (out, start) = output.batch();
-            let at = out.len();
-            let is_first = at == start + frame::HEAD_SIZE;
-            encode(out);
-            let size = out.len() - at;
-            if size > max {
-                out.truncate(if is_first { start } else { at });
-                if is_first {
-                    output.open = None;
-                }
-                return (0, (size, false));
-            }
-            let head = if is_first { frame::HEAD_SIZE } else { 0 };
-            (size + head, (size, is_first))
-        })?;
+        let size = self.put(0, |output| output.push_envelope(max, encode))?;
         if let Some((_, true)) = size {
             self.count_out(None);
         }
@@ -333,7 +337,9 @@ impl Wire {
         if self.is_cut.get() {
             return None;
         }
-        let chunk = self.output.borrow_mut().pop();
+        let mut output = self.output.borrow_mut();
+        let chunk = output.pop(if self.is_blocked.get() { BLOCKED_PIECE_SIZE } else { PIECE_SIZE });
+        self.set_size(output.size() + chunk.as_ref().map_or(0, Vec::len));
         chunk.or_else(|| self.has_tls_output().then(Vec::new))
     }
 
@@ -342,7 +348,7 @@ impl Wire {
     }
 
     /// Takes what came.
-    fn open(&self, reader: &mut FrameReader, bytes: &[u8]) -> Result<(), TlsFault> {
+    fn open(&self, reader: &mut Reassembler, bytes: &[u8]) -> Result<(), TlsFault> {
         match &self.session {
             Some(session) => session.borrow_mut().open(bytes, |plain| reader.push(plain)),
             None => {
@@ -362,6 +368,7 @@ impl Wire {
     /// Nothing is left to send.
     fn rest(&self, half: WriteHalf) {
         *self.write.borrow_mut() = Some(half);
+        self.is_blocked.set(false);
         if self.is_finishing.get() {
             // It may have gone by itself.
             let _ = self.fuse.socket.shutdown(Shutdown::Write);
@@ -373,8 +380,17 @@ impl Wire {
         self: &Rc<Self>,
         reading: &mut Reading,
     ) -> Result<Frame, WireError> {
+        self.read_frame_with(reading, || ()).await
+    }
+
+    /// The same, and reports each read of a large unfragmented frame.
+    pub(crate) async fn read_frame_with(
+        self: &Rc<Self>,
+        reading: &mut Reading,
+        on_progress: impl Fn(),
+    ) -> Result<Frame, WireError> {
         loop {
-            if let Some(frame) = reading.reader.next()? {
+            if let Some(frame) = reading.reader.next_frame()? {
                 self.count_in(&frame);
                 return Ok(frame);
             }
@@ -388,6 +404,9 @@ impl Wire {
                         self.mark();
                     }
                     opened?;
+                    if reading.reader.blocking_size() > PIECE_SIZE + READ_SIZE {
+                        on_progress();
+                    }
                 }
                 Err(error) if is_passing(&error) => {}
                 Err(error) => return Err(WireError::Io(error.to_string())),
@@ -402,11 +421,14 @@ impl Wire {
             let size = reading.half.read_shared(buffer).await?;
             return Ok((size, buffer.with(size, |bytes| self.open(&mut reading.reader, bytes))));
         }
-        reading.half.readable().await?;
+        if !std::mem::take(&mut reading.was_full) {
+            reading.half.readable().await?;
+        }
         let mut buffer = shared.buffer.borrow_mut();
         buffer.clear();
         buffer.reserve(READ_SIZE);
         let size = sys::receive(&reading.half, &mut buffer)?;
+        reading.was_full = size == buffer.capacity();
         Ok((size, self.open(&mut reading.reader, &buffer)))
     }
 
@@ -466,13 +488,11 @@ impl Drop for Wire {
 async fn send(wire: Rc<Wire>, mut half: WriteHalf, mut chunk: Vec<u8>) {
     let mut sealed = Vec::new();
     loop {
-        let size = chunk.len();
         let is_sent;
         (is_sent, chunk) = match &wire.session {
             Some(session) => send_sealed(&wire, &mut half, session, chunk, &mut sealed).await,
-            None => send_plain(&wire, &mut half, chunk, size > PIECE_SIZE).await,
+            None => send_plain(&wire, &mut half, chunk).await,
         };
-        wire.set_size(wire.size.get().saturating_sub(size));
         if !is_sent {
             wire.cut();
         }
@@ -493,7 +513,6 @@ async fn send_sealed(
     chunk: Vec<u8>,
     sealed: &mut Vec<u8>,
 ) -> (bool, Vec<u8>) {
-    let is_large = chunk.len() > PIECE_SIZE;
     let mut pieces = chunk.chunks(PIECE_SIZE);
     // Also without plaintext TLS may have something to say.
     let mut next = Some(pieces.next().unwrap_or_default());
@@ -502,7 +521,7 @@ async fn send_sealed(
         out.clear();
         let result = Wire::seal(session, plain, &mut out);
         let is_sent;
-        (is_sent, *sealed) = send_plain(wire, half, out, is_large).await;
+        (is_sent, *sealed) = send_plain(wire, half, out).await;
         if result.is_err() || !is_sent {
             return (false, chunk);
         }
@@ -512,12 +531,7 @@ async fn send_sealed(
 }
 
 /// Sends bytes as they are. What is large leaves in pieces, and each is a sign of life.
-async fn send_plain(
-    wire: &Wire,
-    half: &mut WriteHalf,
-    mut chunk: Vec<u8>,
-    is_large: bool,
-) -> (bool, Vec<u8>) {
+async fn send_plain(wire: &Wire, half: &mut WriteHalf, mut chunk: Vec<u8>) -> (bool, Vec<u8>) {
     let mut start = 0;
     while start < chunk.len() {
         let end = chunk.len().min(start + PIECE_SIZE);
@@ -526,6 +540,9 @@ async fn send_plain(
         if size <= AT_ONCE_SIZE_MAX {
             wire.at_once_size.set(size);
             result = sys::send(half, chunk.get(start..end).unwrap_or_default());
+            if !result.as_ref().is_ok_and(|size| *size == end - start) {
+                wire.is_blocked.set(true);
+            }
         }
         if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
             wire.at_once_size.set(0);
@@ -539,7 +556,7 @@ async fn send_plain(
                 add(&wire.traffic.borrow().bytes_out, size as u64);
                 let handle = &wire.flusher.0.handle;
                 handle.counters().link_bytes_out.add(size as u64);
-                if is_large {
+                if wire.size() > PIECE_SIZE {
                     wire.moved_ms.set(handle.now().mono_ms);
                 }
             }

@@ -323,7 +323,19 @@ pub(crate) struct Proxy {
 
 impl Proxy {
     pub(crate) fn new(target: SocketAddr) -> Self {
+        Self::start(target, None)
+    }
+
+    /// Limits each direction of each connection to `rate` bytes per second.
+    pub(crate) fn throttled(target: SocketAddr, rate: u32) -> Self {
+        Self::start(target, Some(rate))
+    }
+
+    fn start(target: SocketAddr, rate: Option<u32>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        if rate.is_some() {
+            socket2::SockRef::from(&listener).set_recv_buffer_size(128 << 10).unwrap();
+        }
         let address = listener.local_addr().unwrap();
         let streams: Arc<Mutex<Vec<TcpStream>>> = Arc::default();
         let is_open = Arc::new(AtomicBool::new(true));
@@ -343,7 +355,7 @@ impl Proxy {
                 kept.lock().unwrap().push(client.try_clone().unwrap());
                 for (from, to) in [(&client, &server), (&server, &client)] {
                     let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
-                    std::thread::spawn(move || copy(from, to));
+                    std::thread::spawn(move || copy(from, to, rate));
                 }
             }
         });
@@ -364,8 +376,13 @@ impl Proxy {
     }
 }
 
-fn copy(mut from: TcpStream, mut to: TcpStream) {
-    let _ = std::io::copy(&mut from, &mut to);
+fn copy(from: TcpStream, mut to: TcpStream, rate: Option<u32>) {
+    const STEP_SIZE: u64 = 64 << 10;
+    while let Ok(STEP_SIZE) = std::io::copy(&mut (&from).take(STEP_SIZE), &mut to) {
+        if let Some(rate) = rate {
+            std::thread::sleep(Duration::from_secs(STEP_SIZE) / rate);
+        }
+    }
     let _ = from.shutdown(std::net::Shutdown::Both);
     let _ = to.shutdown(std::net::Shutdown::Both);
 }

@@ -46,8 +46,8 @@ fn each_refusal_says_what_to_do() {
             change(&mut hello);
             hello
         };
-        let newer = with(&|h| (h.version_min, h.version_max) = (2, 3));
-        check(&newer, RefusalCode::Version, "link versions 2 to 3");
+        let newer = with(&|h| (h.version_min, h.version_max) = (3, 4));
+        check(&newer, RefusalCode::Version, "link versions 3 to 4");
         let itself = with(&|h| (h.side.node, h.side.incarnation) = (NodeId(1), 100));
         check(&itself, RefusalCode::Itself, "this is node 1 itself");
         let twin = with(&|h| h.side.node = NodeId(1));

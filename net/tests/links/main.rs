@@ -12,6 +12,7 @@
 mod common;
 
 mod cluster;
+mod congestion;
 mod contract;
 mod failures;
 mod hellos;

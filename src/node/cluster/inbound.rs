@@ -160,4 +160,8 @@ impl Transport for LinkTransport {
             })
             .boxed_local()
     }
+
+    fn is_backlogged(&self, to: NodeId, group: GroupId) -> bool {
+        self.0.is_backlogged(to, group.0, Place::Slot(group.slot()))
+    }
 }

@@ -1,0 +1,83 @@
+//! Limits the envelopes that one turn takes from all links. The rest waits here in arrival order while the links are read
+//! further, so that pings and Raft frames overtake it. When this queue is full too, TCP slows the senders.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::VecDeque,
+    rc::Rc,
+};
+
+use bytes::Bytes;
+
+use super::{Inner, accept::Accepted};
+use crate::rt;
+
+const TURN_SIZE_MAX: usize = 512 << 10;
+const QUEUE_SIZE_MAX: usize = 8 << 20;
+
+#[derive(Default)]
+pub(super) struct Intake {
+    turn: Cell<u64>,
+    /// Bytes taken in that turn.
+    taken_size: Cell<usize>,
+    queue: RefCell<VecDeque<(Rc<Accepted>, Bytes)>>,
+    queue_size: Cell<usize>,
+}
+
+impl Intake {
+    /// Charges a frame to the turn, unless the turn has had its share.
+    fn admit(&self, turn: u64, body: &Bytes) -> bool {
+        let taken_size = if self.turn.replace(turn) == turn { self.taken_size.get() } else { 0 };
+        self.taken_size.set(taken_size + size_of_entry(body));
+        taken_size < TURN_SIZE_MAX
+    }
+
+    fn pop(&self, turn: u64) -> Option<(Rc<Accepted>, Bytes)> {
+        let mut queue = self.queue.borrow_mut();
+        let (_, body) = queue.front().filter(|(_, body)| self.admit(turn, body))?;
+        self.queue_size.set(self.queue_size.get() - size_of_entry(body));
+        queue.pop_front()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.queue_size.get() > QUEUE_SIZE_MAX
+    }
+
+    pub(super) fn has_frames_of(&self, link: &Rc<Accepted>) -> bool {
+        self.queue.borrow().iter().any(|(from, _)| Rc::ptr_eq(from, link))
+    }
+}
+
+fn size_of_entry(body: &Bytes) -> usize {
+    body.len() + size_of::<(Rc<Accepted>, Bytes)>()
+}
+
+impl Inner {
+    /// Passes a frame of envelopes to the shard, in this turn or a later one.
+    pub(super) fn take_envelopes(self: &Rc<Self>, link: &Rc<Accepted>, body: Bytes) {
+        let intake = &self.intake;
+        if intake.queue.borrow().is_empty() {
+            if intake.admit(self.handle.0.gate.turn(), &body) {
+                return self.inbound.envelopes(link.from(), body);
+            }
+            rt::spawn(drain(Rc::clone(self)));
+        }
+        intake.queue_size.set(intake.queue_size.get() + size_of_entry(&body));
+        intake.queue.borrow_mut().push_back((Rc::clone(link), body));
+    }
+}
+
+/// Runs while the queue has frames. Those of a link that was cut off are dropped, like the rest of its stream.
+async fn drain(inner: Rc<Inner>) {
+    loop {
+        while let Some((link, body)) = inner.intake.pop(inner.handle.0.gate.turn()) {
+            if !link.is_over() {
+                inner.inbound.envelopes(link.from(), body);
+            }
+        }
+        if inner.intake.queue.borrow().is_empty() {
+            return;
+        }
+        inner.handle.pause().await;
+    }
+}
