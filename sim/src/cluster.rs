@@ -316,7 +316,7 @@ impl Cluster {
         let (disk, fatal) = (seat.disk.clone(), Arc::new(Notify::default()));
         let (bell, bell_of_groups) = (fatal.clone(), fatal.clone());
         let start = Start {
-            settings: self.settings(node, seat.shard_count),
+            settings: self.settings(node, seat),
             has_congestion: self.limits.borrow().are_tiny,
             clock: seat.clock,
             lanes: Box::new(move |process| disk.open(process, Arc::new(move || bell.notify()))),
@@ -377,13 +377,16 @@ impl Cluster {
 
     /// Some starts have bounds so small that what is rare otherwise happens all the time: several
     /// entries of a slot are under way together, and entries wait for rows that left memory.
-    fn settings(&self, node: NodeId, shard_count: u16) -> Settings {
+    fn settings(&self, node: NodeId, seat: &Seat) -> Settings {
         let (mut usual, mut dice) = (Settings::default(), self.dice.borrow_mut());
-        self.limits.borrow_mut().apply(&mut usual);
+        // The first release has no flow control. Tiny limits would make its stand-in emit envelopes that are dropped.
+        if seat.format == FORMAT {
+            self.limits.borrow_mut().apply(&mut usual);
+        }
         let has_webhooks = self.habits.contains(&Habit::Webhooks);
         Settings {
             node,
-            shard_count,
+            shard_count: seat.shard_count,
             slot_count: self.slot_count,
             idle_ms: 15_000,
             retry_ms: 5_000,
