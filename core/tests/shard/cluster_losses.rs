@@ -63,8 +63,12 @@ fn who_comes_back_elsewhere_gets_nothing_older_than_what_it_has() {
 #[test]
 fn a_push_that_comes_too_late_ends_the_session() {
     let (mut nodes, ann, kim, group) = cut_off();
-    // More than the next leader keeps of what the old one could not deliver.
-    for number in 1..=8 {
+    // The next leader forgets the first message in a restart, and the first release is not reminded.
+    nodes.send_wait(ann, &group, 2, "1");
+    nodes.first_release.insert(2);
+    nodes.set(2, |_| {});
+    let ann = nodes.connect(2, "ann");
+    for number in 2..=8 {
         nodes.send_large(ann, &group, &number.to_string(), 100 << 10);
         nodes.run();
     }

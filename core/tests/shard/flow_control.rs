@@ -244,15 +244,15 @@ fn g8_g9_queued_messages_keep_their_membership_through_failover() {
 #[test]
 fn g8_sessions_are_closed_if_a_new_leader_cannot_redeliver_everything() {
     let mut group = Group::new(300, |all| all.budget = Budget(256 << 10));
-    group.nodes.lead(group.nodes.slot_of(&member(0)), 1);
+    group.nodes.cut(0, 1);
     group.nodes.advance(2_000);
-    group.nodes.elect_nobody(group.nodes.slot_of(&member(0)));
     for _ in 0..200 {
         group.send(1);
         group.nodes.run();
     }
+    assert!(group.nodes.closed.is_empty());
     group.nodes.kill(0);
-    group.nodes.lead_elsewhere(0);
+    group.nodes.lead(group.nodes.slot_of("g"), 2);
     group.nodes.advance(500);
     assert!(group.nodes.closed.contains(&group.readers[0]));
 }

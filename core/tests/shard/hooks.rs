@@ -149,14 +149,14 @@ fn a_change_that_no_frame_holds_is_refused() {
 }
 
 #[test]
-fn a_connection_that_floods_a_hook_is_told_to_wait() {
+fn a_connection_that_floods_a_hook_is_paused() {
     let (mut world, ann, bob) = world(Kinds::ALL);
     for number in 0..1_100 {
         world.send(ann, "g", 2, &number.to_string());
     }
     world.send(bob, "g", 2, "b");
     world.run();
-    assert_eq!((acked(&mut world, ann).len(), world.candidates.len()), (76, 1_025));
+    assert_eq!((acked(&mut world, ann).len(), world.candidates.len()), (0, 1_025));
 }
 
 #[test]

@@ -197,7 +197,8 @@ fn g18_members_who_are_away_take_their_time_in_slices_too() {
     const MEMBERS: usize = 300;
     const LOOKED_UP_PER_TURN: usize = 8_192;
 
-    let mut world = World::new(1);
+    // Member sets have no cost per offline member; lists do.
+    let mut world = World::with(Settings { inline_members_max: MEMBERS, ..Settings::default() });
     let members: Vec<String> = (0..MEMBERS).map(|n| format!("m{n}")).collect();
     let members: Vec<&str> = members.iter().map(String::as_str).collect();
     for group in 0..GROUPS {

@@ -24,8 +24,6 @@ use crate::{
 const COUNT_MAX: usize = 16_384;
 /// The same in bytes.
 const SIZE_MAX: usize = 64 << 20;
-/// SENDs of one connection without an answer while somebody judges; further ones are refused (15).
-pub(crate) const PER_CONNECTION_MAX: u32 = 1_024;
 
 /// What waits for a verdict, or behind something that does.
 #[derive(Debug, Default)]

@@ -15,10 +15,7 @@ use crate::{
     hook::SenderSession,
     id::{ChannelId, ConnId, Name, has_special_char, person_channel, person_peer},
     message::Message,
-    shard::{
-        context::{Context, Reason, Refused},
-        hooks::PER_CONNECTION_MAX,
-    },
+    shard::context::{Context, Reason, Refused},
     trace::{Action, Step},
     wire::{
         crypto::Checks,
@@ -341,10 +338,6 @@ impl Live {
         }
         if self.send_ban {
             return Code::SendBan;
-        }
-        if ctx.hooks.are_on() && self.waiting > PER_CONNECTION_MAX {
-            ctx.vars.hooks.full += 1;
-            return Code::SystemError;
         }
         let per_second_max = ctx.settings.sends_per_second_max;
         if per_second_max > 0 {
