@@ -24,7 +24,8 @@ const BACKLOG_MS: u64 = 500;
 const UNIT_SIZE: usize = 4 << 10;
 /// Payloads above this size are flow-controlled even between two people.
 const LARGE_PAYLOAD: usize = 16 << 10;
-/// The window of a channel with no measured rate: so many deliveries, but at least one full write batch.
+/// The window of a channel with no measured rate: so many deliveries, but at least two write batches, so that
+/// a full one is ready when the previous one completes.
 const INITIAL_DELIVERIES: usize = 64 << 10;
 pub(crate) const WRITE_BATCH: usize = 16;
 /// With more deliveries in flight over all channels, initial windows shrink to [`CONGESTED_DELIVERIES`].
@@ -111,7 +112,7 @@ impl Window {
         } else if load.deliveries > SHARD_DELIVERIES_MAX {
             (CONGESTED_DELIVERIES / recipients).max(measured)
         } else {
-            (INITIAL_DELIVERIES / recipients).max(WRITE_BATCH).max(measured)
+            (INITIAL_DELIVERIES / recipients).max(2 * WRITE_BATCH).max(measured)
         };
         limit.min(load.window_max).max(1)
     }

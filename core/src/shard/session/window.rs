@@ -14,7 +14,7 @@ use crate::{
 /// The acknowledgement latency that an overloaded shard settles at.
 const LATENCY_MS: u64 = 100;
 /// The smallest window of a shard, which covers slow disks and distant peers, and the smallest share of it.
-const WINDOW_MIN: usize = 2 << 20;
+const WINDOW_MIN: usize = 1 << 20;
 const SHARE_MIN: usize = 1 << 10;
 /// What a send takes of the window beyond its payload.
 const SEND_OVERHEAD: usize = 256;
