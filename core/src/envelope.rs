@@ -202,4 +202,6 @@ pub enum Envelope {
     },
     /// Back to the sender of parcels: those up to `number` have been received and no longer occupy its window.
     Credit { by: ShardAddr, number: u64 },
+    /// In place of [`Self::Undelivered`] for the entries `first..=last`, whose messages were too large to send.
+    UndeliveredOmitted { slot: SlotId, first: u64, last: u64 },
 }

@@ -44,13 +44,7 @@ impl Shard {
         ctx.out.effects.push(Effect::LeaderKnown { slot, leader });
         self.presence.begin(ctx, slot);
         self.delivery.send_unrouted(ctx, slot);
-        if self.slots.has_dropped_undelivered(slot) {
-            ctx.warn(format!("{slot}: redelivery buffer overflowed before failover; closing sessions so that clients resync"));
-            let slots: Vec<SlotId> = (0..ctx.settings.slot_count).map(SlotId).collect();
-            for shard in ctx.routing.shards_known() {
-                self.delivery.miss(ctx, shard, Vec::new(), slots.clone());
-            }
-        }
+        self.resync_if_dropped(slot);
         // What the last leader may not have delivered (G8).
         for kept in kept {
             self.deliver_kept(slot, kept);
@@ -63,6 +57,18 @@ impl Shard {
         }
         self.webhook.begin(ctx, sources!(self), slot);
         self.slots.mark_dirty(slot);
+    }
+
+    /// A leader that cannot redeliver everything closes all sessions: it does not know which ones would have a gap (G8).
+    pub(super) fn resync_if_dropped(&mut self, slot: SlotId) {
+        let ctx = &mut self.ctx;
+        if ctx.leads(slot) && self.slots.has_dropped_undelivered(slot) {
+            ctx.warn(format!("{slot}: redelivery buffer overflowed before failover; closing sessions so that clients resync"));
+            let slots: Vec<SlotId> = (0..ctx.settings.slot_count).map(SlotId).collect();
+            for shard in ctx.routing.shards_known() {
+                self.delivery.miss(ctx, shard, Vec::new(), slots.clone());
+            }
+        }
     }
 
     /// A message that the last leader may not have delivered.

@@ -360,6 +360,11 @@ impl Shard {
                 let recipients = recipients.map(Into::into);
                 self.on_undelivered(slot, Kept { index, applied_ms, message, recipients });
             }
+            Envelope::UndeliveredOmitted { slot, first, last } => {
+                if self.slots.note_omitted(slot, first, last) {
+                    self.resync_if_dropped(slot);
+                }
+            }
             Envelope::Spent(spent) => {
                 let now_us = ctx.now_us();
                 ctx.limits.hear(&spent, now_us);

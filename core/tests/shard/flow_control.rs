@@ -258,6 +258,30 @@ fn g8_sessions_are_closed_if_a_new_leader_cannot_redeliver_everything() {
 }
 
 #[test]
+fn g8_sessions_are_closed_if_a_restarted_leader_was_not_sent_everything() {
+    let mut group = Group::new(1_000, |_| {});
+    group.nodes.lead_elsewhere(1);
+    group.nodes.advance(2_000);
+    group.nodes.cut(0, 2);
+    group.nodes.advance(2_000);
+    group.writer = group.nodes.connect(EDGE, "guest");
+    group.send(200);
+    group.nodes.advance(500);
+    group.nodes.congested = Some(EDGE);
+    group.nodes.heal(0, 2);
+    // From now on each of these messages is shared together with its member list.
+    group.change(ListChange::Add, "joiner");
+    group.nodes.kill(1);
+    group.nodes.start(1);
+    group.spin(50);
+    assert!(!group.nodes.closed.contains(&group.readers[0]));
+    group.nodes.kill(0);
+    group.nodes.lead(group.nodes.slot_of("g"), 1);
+    group.spin(50);
+    assert!(group.nodes.closed.contains(&group.readers[0]));
+}
+
+#[test]
 fn evicted_member_sets_are_sent_again() {
     let mut group = Group::new(300, |_| {});
     group.send(1);

@@ -8,6 +8,7 @@ use crate::{
     budget::Queue,
     envelope::{Envelope, Part, Plan},
     id::{ChannelId, NodeId, ShardAddr, ShardId, SlotId},
+    link,
     message::SharedMessage,
     shard::{context::Context, routing::KEPT_MS},
 };
@@ -56,9 +57,24 @@ impl Slots {
             && self.undelivered_size() > limit
             && let Some(recent) = self.by_id.get_mut(&slot).map(|state| &mut state.recent)
         {
-            recent.dropped = recent.queue.front().map_or(0, |first| first.index);
+            recent.dropped =
+                recent.dropped.max(recent.queue.front().map_or(0, |first| first.index));
             recent.pop();
         }
+    }
+
+    /// Another replica could not send the messages of these entries. Those not yet applied here will come from the log.
+    /// Returns whether this is news.
+    pub(crate) fn note_omitted(&mut self, slot: SlotId, first: u64, last: u64) -> bool {
+        let Some(state) = self.by_id.get_mut(&slot) else {
+            return false;
+        };
+        let last = last.min(state.applied);
+        let is_news = first <= last && last > state.recent.dropped;
+        if is_news {
+            state.recent.dropped = last;
+        }
+        is_news
     }
 
     /// Whether [`Self::undelivered`] is incomplete, so that sessions may miss messages.
@@ -82,11 +98,15 @@ impl Slots {
         for (slot, state) in self.all() {
             let to = ShardAddr { node: with, shard: ShardId::of(slot, peer.shard_count) };
             let kept = state.recent.queue.iter().filter(|kept| kept.applied_ms < peer.since_ms);
-            for Kept { index, applied_ms, message, recipients } in kept {
+            for Kept { index, applied_ms, message, recipients } in kept.clone() {
                 let parts = recipients.iter().flat_map(|plan| plan.iter());
                 let size = message.size() + parts.map(|part| part.uids.size()).sum::<usize>();
                 let Some(rest) = left.checked_sub(size) else {
-                    return;
+                    if ctx.routing.node_reads(with, link::FLOW_CONTROL) {
+                        let last = kept.map(|kept| kept.index).max().unwrap_or(*index);
+                        ctx.send_to(to, Envelope::UndeliveredOmitted { slot, first: *index, last });
+                    }
+                    break;
                 };
                 left = rest;
                 let age_ms = ctx.now.clock_ms().saturating_sub(*applied_ms);
