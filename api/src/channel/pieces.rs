@@ -3,9 +3,8 @@
 
 use bytes::Bytes;
 use jindou_core::{
-    channel_info::{ChannelInfo, List, ListChange, kind},
+    channel_info::{ChannelInfo, List, ListChange},
     id::{ChannelId, Name},
-    import::Import,
     map::Set,
     request::{Failure, Reply, Request, Target},
     scan::{Scan, ScanOf, ScanPage, ScanRows},
@@ -15,8 +14,6 @@ use crate::api::Api;
 
 /// Uids that one entry adds or removes.
 const PIECE_MAX: usize = 1_000;
-/// A replacement of up to this many uids ends with one atomic entry, so that the last of concurrent calls wins.
-const ATOMIC_MAX: usize = 10_000;
 
 /// Writes flags, if there are any, and new members. With `reset` they are the only ones: the others go last.
 pub(super) async fn write_channel(
@@ -50,22 +47,14 @@ pub(super) async fn change_list(
     let mut update = Update::new(api, channel, list);
     let request =
         |change, uids| Request::ChangeList { channel: channel.clone(), list, change, uids };
-    let replacement = |is_whole, uids| {
-        if is_whole {
-            request(change, uids)
-        } else if list == List::Allow && channel.kind == kind::PERSON {
-            // `Add` would open conversations here, which `Set` does not.
-            Request::Import(Box::new(Import::List { channel: channel.clone(), list, uids }))
-        } else {
-            request(ListChange::Add, uids)
-        }
-    };
+    let replacement =
+        |is_whole, uids| request(if is_whole { change } else { ListChange::Add }, uids);
     let result = match change {
         ListChange::Add | ListChange::Remove => {
             update.write_pieces(&uids, |piece| request(change, piece)).await
         }
-        // An empty allow list admits every member; a half-emptied one would reject some.
-        ListChange::Set | ListChange::Clear if list == List::Allow && uids.is_empty() => {
+        // An empty allow list admits every member; a partial one would reject users who are allowed before and after.
+        ListChange::Set | ListChange::Clear if list == List::Allow => {
             update.write(request(change, uids)).await
         }
         ListChange::Set | ListChange::Clear => update.replace(uids, replacement).await,
@@ -99,10 +88,11 @@ impl<'a> Update<'a> {
             self.write_pieces(&uids, |piece| request(false, piece)).await?;
             self.remove_all_except(&uids).await?;
         }
-        if uids.len() <= ATOMIC_MAX {
-            self.write(request(true, uids)).await?;
+        // After the steps this entry normally changes nothing, but it makes the last of concurrent calls win.
+        match self.write(request(true, uids)).await {
+            Err(Failure::TooLarge) if self.has_written => Ok(()),
+            result => result,
         }
-        Ok(())
     }
 
     async fn remove_all_except(&mut self, kept: &[Name]) -> Result<(), Failure> {

@@ -36,12 +36,13 @@ fn thousands_of_members_come_in_pieces_and_the_others_go_last() {
 }
 
 #[test]
-fn no_request_carries_a_very_long_list() {
+fn a_replacement_ends_with_the_whole_list_so_that_the_last_call_wins() {
     for route in ["/channel/subscriber_add", "/channel/blacklist_set", "/tmpchannel/subscriber_set"]
     {
         let fixture = Fixture::agreeable();
         assert_eq!(fixture.post(route, &body(20_000, 1)), fine());
-        assert_eq!(asked(&fixture), [(false, false, 1_000); 20]);
+        let counts: Vec<usize> = asked(&fixture).into_iter().map(|(_, _, count)| count).collect();
+        assert_eq!(counts, [&[1_000; 20][..], &[20_000]].concat());
     }
 }
 
@@ -69,6 +70,7 @@ fn a_long_list_is_emptied_page_by_page() {
     assert_eq!(counts("/channel", &body(10, 1)), [10, 990, 500, 10]);
     assert_eq!(counts("/channel/subscriber_remove_all", &body(0, 0)), [0, 1_000, 500, 0]);
     assert_eq!(counts("/channel/whitelist_remove_all", &body(0, 0)), [0], "atomic");
+    assert_eq!(counts("/channel/whitelist_set", &body(5_000, 0)), [5_000], "atomic");
 }
 
 #[test]
