@@ -1,18 +1,18 @@
 //! Bounds and times of a shard's I/O. Immutable for a process.
 
-use jindou_core::budget::{Budget, Queue};
+use jindou_core::budget::Budget;
 
 use crate::{mesh::MeshSettings, ring::Ring};
 
 /// Sizes in bytes, times in milliseconds. The defaults are safe for 2 cores and 4 GB.
 #[derive(Clone, Copy, Debug)]
 pub struct NetSettings {
-    /// The shard's memory budget, for client output and link output.
+    /// The shard's memory budget, for link output.
     pub budget: Budget,
     /// Output that may wait for one connection; with more it is closed (a slow reader costs only
     /// itself).
     pub output_size_max: usize,
-    /// Output that may wait for all connections of a shard. The budget may lower it.
+    /// Output that may wait for all connections of a shard.
     pub output_total_size_max: usize,
     /// What a connection may hold even when the shard's total is used up.
     pub output_fair_size: usize,
@@ -39,13 +39,6 @@ pub struct NetSettings {
     pub ring: Ring,
     /// The rings between shards.
     pub mesh: MeshSettings,
-}
-
-impl NetSettings {
-    /// The effective limit for the output of all connections of a shard.
-    pub fn client_output_limit(&self) -> usize {
-        self.output_total_size_max.min(self.budget.limit(Queue::ClientOutput))
-    }
 }
 
 impl Default for NetSettings {

@@ -19,7 +19,7 @@ use crate::{settings::NetSettings, sys};
 const CHECK_INTERVAL_MS: u64 = 250;
 /// A reader is stalled if it takes less than one part in [`PROGRESS_DIVISOR`] of its backlog in this time.
 const STALL_MS: u64 = 1_000;
-const PROGRESS_DIVISOR: usize = 32;
+const PROGRESS_DIVISOR: usize = 8;
 /// Connections sampled, and disconnected, per check. Each costs a system call.
 const SAMPLE_COUNT_MAX: usize = 2_048;
 const EVICT_COUNT_MAX: usize = 512;
@@ -47,18 +47,18 @@ impl Conn {
         let factor = if self.sending_size > 0 { 1 } else { 2 };
         self.backlog_size() + size <= settings.output_size_max
             && (self.output.len() + size <= settings.output_fair_size
-                || total_size + size <= settings.client_output_limit().saturating_mul(factor))
+                || total_size + size <= settings.output_total_size_max.saturating_mul(factor))
     }
 }
 
 impl Conns {
     /// Whether fan-out should wait.
     pub(crate) fn is_congested(&self) -> bool {
-        self.output_size > self.settings.client_output_limit() / 2
+        self.output_size > self.settings.output_total_size_max / 2
     }
 
     fn excess_size(&self) -> usize {
-        self.output_size.saturating_sub(self.settings.client_output_limit() / 4)
+        self.output_size.saturating_sub(self.settings.output_total_size_max / 4)
     }
 
     /// When [`Conns::evict_stalled`] has work.

@@ -6,10 +6,7 @@ use std::{
     sync::{Arc, Mutex, mpsc},
 };
 
-use jindou_core::{
-    budget::Budget,
-    effect::{Event, Inbox, Now, Outbox, Stepped},
-};
+use jindou_core::effect::{Event, Inbox, Now, Outbox, Stepped};
 use jindou_net::DriverKind;
 
 use crate::common::{IDLE, Node, PATIENCE, Plan, check_echo, drivers, echo, pausing, read, write};
@@ -81,7 +78,7 @@ fn fan_out_waits_for_healthy_readers_and_evicts_stalled_ones() {
     const SIZE: usize = 1 << 20;
     for driver in drivers() {
         let mut plan = Plan::new(driver, 1);
-        plan.net.budget = Budget(32 * SIZE);
+        plan.net.output_total_size_max = 8 * SIZE;
         let (sender, closed) = mpsc::channel();
         let node = plan.start(move |handle| {
             let (counters, mut recipients) = (Arc::clone(handle.counters()), Vec::new());
