@@ -52,7 +52,7 @@ use crate::{
     message::SharedMessage,
 };
 
-/// Direct messages that may wait for their lookup; with more, the shard stops proposing.
+/// Direct messages that may be queued; with more, the shard stops proposing.
 const JOBS_MAX: usize = 65_536;
 
 /// Everything on its way to sessions. Never knows how it was stored.
@@ -63,6 +63,8 @@ pub(crate) struct Delivery {
     audiences: Audiences,
     /// Messages for many connections of this shard.
     pushes: FairQueue<ChannelId, Push>,
+    /// Those of them that no window waits for.
+    untracked_pushes: usize,
     /// How many more recipients of messages for a few users may be served in this step.
     recipients_left: usize,
     /// Of slots whose users' sessions are not all known yet.
@@ -96,7 +98,7 @@ impl Delivery {
 
     /// Whether so much is on its way that senders must wait.
     pub(crate) fn is_overloaded(&self, ctx: &Context) -> bool {
-        self.jobs.direct_count() > JOBS_MAX
+        self.jobs.direct_count() + self.untracked_pushes > JOBS_MAX
             || self.direct_size > ctx.settings.budget.limit(Queue::Delivery) / 2
     }
 
@@ -241,7 +243,7 @@ impl Delivery {
     ) {
         self.completions.hold(completion);
         let is_bulk = Part::is_bulk(&parts, ctx.settings.direct_recipients_max)
-            || (flow::has_large_payload(&message) && !is_pair(message.channel.kind));
+            || flow::has_large_payload(&message);
         let except = if is_bulk { again(except, ctx.now.clock_ms()) } else { except };
         self.jobs.push(Job { message, parts, part: 0, is_bulk, except, completion });
     }

@@ -51,14 +51,14 @@ pub(super) fn is_bulk(ctx: &Context, content: &Content) -> bool {
             Part::is_bulk(parts, ctx.settings.direct_recipients_max) || has_large_payload(message)
         }
         Content::FanOut { message, base, .. } => !is_pair(base.kind) || has_large_payload(message),
-        Content::Push { message, .. } => has_large_payload(message),
         Content::BulkPush { .. }
         | Content::DeliverCached { .. }
         | Content::Members(_)
         | Content::ForgetMembers { .. }
         | Content::FindOnline { .. }
         | Content::FindOnlineCached { .. } => true,
-        Content::Kick { .. }
+        Content::Push { .. }
+        | Content::Kick { .. }
         | Content::EndSessions { .. }
         | Content::SendBan { .. }
         | Content::DeviceNamed { .. }

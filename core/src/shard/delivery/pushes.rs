@@ -4,7 +4,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{Completions, Delivery};
+use super::Delivery;
 use crate::{
     id::{ConnId, ShardAddr},
     message::SharedMessage,
@@ -77,6 +77,7 @@ impl Delivery {
             Arc::make_mut(&mut conns).sort_unstable();
         }
         self.completions.hold(completion);
+        self.untracked_pushes += usize::from(!matches!(completion, Completion::Parcel(_)));
         let channel = message.channel.clone();
         self.pushes
             .push(channel, Push { message, conns, written: 0, is_batched: false, completion });
@@ -86,9 +87,14 @@ impl Delivery {
     pub(crate) fn write_slices(&mut self, ctx: &mut Context, sessions: &mut Sessions) {
         let mut left = STEP_COST;
         while left >= WRITE_COST + WRITE_BATCH
-            && let Some(cost) = self
-                .pushes
-                .serve(|queue| write_slice(ctx, (sessions, &mut self.completions), queue, left))
+            && let Some(cost) = self.pushes.serve(|queue| {
+                let (cost, finished) = write_slice(ctx, sessions, queue, left);
+                for push in queue.drain(..finished) {
+                    self.untracked_pushes -= usize::from(push.source().is_none());
+                    self.completions.release(ctx, push.completion);
+                }
+                cost
+            })
         {
             left = left.saturating_sub(cost);
         }
@@ -102,13 +108,13 @@ impl Delivery {
     }
 }
 
-/// Writes a channel's current batch to its next connections. Returns the cost.
+/// Writes a channel's current batch to its next connections. Returns the cost, and how many pushes are finished.
 fn write_slice(
     ctx: &mut Context,
-    (sessions, completions): (&mut Sessions, &mut Completions),
+    sessions: &mut Sessions,
     queue: &mut VecDeque<Push>,
     allowance: usize,
-) -> usize {
+) -> (usize, usize) {
     let len = match queue.iter().take_while(|push| push.is_batched).count() {
         0 => gather_batch(queue),
         len => len,
@@ -127,12 +133,8 @@ fn write_slice(
         cost += count * push.cost();
         writes = writes.max(count);
     }
-    if queue.range(..len).all(|push| push.remaining().is_empty()) {
-        for push in queue.drain(..len) {
-            completions.release(ctx, push.completion);
-        }
-    }
-    cost + writes * WRITE_COST
+    let is_finished = queue.range(..len).all(|push| push.remaining().is_empty());
+    (cost + writes * WRITE_COST, if is_finished { len } else { 0 })
 }
 
 /// Moves the next pushes of the first one's source to the front, and returns their number.

@@ -12,7 +12,7 @@ pub(crate) use self::{fair_queue::FairQueue, meter::Meter};
 use crate::{
     budget::Queue,
     envelope::{Epoch, SendTask},
-    id::{ChannelId, SessionAddr, ShardAddr},
+    id::{ChannelId, Name, SessionAddr, ShardAddr},
     map::{Map, Set},
     message::Message,
     settings::Settings,
@@ -95,7 +95,7 @@ struct Window {
     started_ms: VecDeque<u64>,
     delivered: Meter<BACKLOG_MS>,
     /// By sender, with the time of arrival.
-    waiting: FairQueue<(ShardAddr, Option<SessionAddr>), (Attempt, u64)>,
+    waiting: FairQueue<(ShardAddr, Option<SessionAddr>, Name), (Attempt, u64)>,
     /// A send has timed out since the queue was last empty: this is overload rather than a burst.
     is_overloaded: bool,
     /// Shards that have yet to confirm rejections. Nothing is admitted until they have.
@@ -182,7 +182,8 @@ impl Flow {
             window.admit(&mut self.load, task, epoch);
             return true;
         }
-        window.waiting.push((task.from, task.origin.session()), ((task.clone(), epoch), now_ms));
+        let sender = (task.from, task.origin.session(), task.message.from.clone());
+        window.waiting.push(sender, ((task.clone(), epoch), now_ms));
         window.report_until_ms = now_ms + REPORT_MS;
         self.waiting_size += task.size();
         self.queued.insert(channel.clone());

@@ -17,6 +17,9 @@ use crate::{
     shard::flow::UNKNOWN_RECIPIENTS,
 };
 
+/// The most that a channel's lists count in the cache. A channel larger than the cache would be reloaded for every message.
+const CHARGED_SIZE_MAX: usize = 16 << 20;
+
 /// What a slot's leader and its replicas know of a channel. Small while it has no lists: every
 /// user who is online has a personal channel in memory.
 #[derive(Debug)]
@@ -94,7 +97,7 @@ impl Channel {
             384 + 80 * counts.iter().map(|list| list.len()).sum::<usize>()
         });
         let cursors = self.missing_cursors.as_ref().map_or(0, |missing| missing.size());
-        176 + self.id.id.len() + listed + cursors
+        176 + self.id.id.len() + (listed + cursors).min(CHARGED_SIZE_MAX)
     }
 
     /// Whether sends wait at the gate.
