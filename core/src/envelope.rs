@@ -204,4 +204,6 @@ pub enum Envelope {
     Credit { by: ShardAddr, number: u64 },
     /// In place of [`Self::Undelivered`] for the entries `first..=last`, whose messages were too large to send.
     UndeliveredOmitted { slot: SlotId, first: u64, last: u64 },
+    /// Back to the sender of a parcel: it waits for an unreachable node, and should not hold its channel's window.
+    Stalled { by: ShardAddr, number: u64 },
 }

@@ -95,7 +95,9 @@ pub fn needs(envelope: &Envelope) -> u64 {
         Envelope::Missed { .. } => 1,
         Envelope::Undelivered { .. } => 2,
         Envelope::SendChanged { .. } => CHANGED,
-        Envelope::Credit { .. } | Envelope::UndeliveredOmitted { .. } => FLOW_CONTROL,
+        Envelope::Credit { .. }
+        | Envelope::Stalled { .. }
+        | Envelope::UndeliveredOmitted { .. } => FLOW_CONTROL,
         Envelope::Spent(_) => NODE_LOCAL,
         Envelope::Sent { outcome, .. } => match outcome {
             SendOutcome::Done { .. } | SendOutcome::Again => 0,

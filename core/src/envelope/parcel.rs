@@ -110,16 +110,26 @@ pub enum Content {
 impl Content {
     /// The channel whose order it must keep; `None`: it goes ahead of messages.
     pub(crate) fn channel(&self) -> Option<&ChannelId> {
+        if let Self::FindOnline { channel, .. } | Self::FindOnlineCached { channel, .. } = self {
+            return Some(channel);
+        }
+        self.message().map(|message| &message.channel)
+    }
+
+    pub(crate) fn has_member_sets(&self) -> bool {
+        matches!(self, Self::Deliver { parts, .. } if parts.iter().all(|part| part.uids.as_set().is_some()))
+    }
+
+    pub(crate) fn message(&self) -> Option<&SharedMessage> {
         match self {
             Self::Deliver { message, .. }
             | Self::FanOut { message, .. }
             | Self::Push { message, .. }
             | Self::BulkPush { message, .. }
-            | Self::DeliverCached { message, .. } => Some(&message.channel),
-            Self::FindOnline { channel, .. } | Self::FindOnlineCached { channel, .. } => {
-                Some(channel)
-            }
-            Self::Kick { .. }
+            | Self::DeliverCached { message, .. } => Some(message),
+            Self::FindOnline { .. }
+            | Self::FindOnlineCached { .. }
+            | Self::Kick { .. }
             | Self::EndSessions { .. }
             | Self::SendBan { .. }
             | Self::Systems { .. }

@@ -131,7 +131,7 @@ impl Shard {
             }
             PeerState::Down => {
                 let unanswered = self.ctx.set_down(node);
-                self.delivery.stop_parcels(node);
+                self.delivery.stop_parcels(&mut self.ctx, node);
                 for id in unanswered {
                     self.on_response(id, ShardResponse::Reply(Reply::Failed(Failure::NoLeader)));
                 }

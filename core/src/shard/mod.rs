@@ -330,6 +330,7 @@ impl Shard {
                 self.delivery.on_delivered(ctx, by, number, &later);
             }
             Envelope::Credit { by, number } => self.delivery.on_credit(ctx, by, number),
+            Envelope::Stalled { by, number } => self.delivery.on_stalled(ctx, by, number),
             Envelope::NotHome { by, epoch, slots, .. } => {
                 self.delivery.on_not_home(ctx, by, epoch, &slots);
             }

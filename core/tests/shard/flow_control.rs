@@ -282,6 +282,25 @@ fn g8_sessions_are_closed_if_a_restarted_leader_was_not_sent_everything() {
 }
 
 #[test]
+fn g12_members_behind_a_broken_link_do_not_hold_the_window() {
+    // The channel's leader, and a presence owner that it still reaches.
+    for node in [0, 1] {
+        let mut group = Group::new(300, |all| all.channel_window_max = 2);
+        group.nodes.stall(node, EDGE);
+        group.send(20);
+        group.nodes.advance(100);
+        assert_eq!(group.stored().len(), 2);
+        group.nodes.cut(node, EDGE);
+        group.nodes.advance(100);
+        assert_eq!(group.reasons(group.writer), [1; 20]);
+        group.nodes.heal_all();
+        group.nodes.advance(500);
+        group.assert_delivered(20);
+        group.assert_queues_empty();
+    }
+}
+
+#[test]
 fn evicted_member_sets_are_sent_again() {
     let mut group = Group::new(300, |_| {});
     group.send(1);

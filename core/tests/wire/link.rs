@@ -456,6 +456,7 @@ impl Stuff {
             Envelope::OutboxTaken { source, target, index },
             Envelope::Leader { slot, leader: self.some(NodeId(number)), term: number },
             Envelope::Resumed { from },
+            Envelope::Stalled { by: from, number },
             Envelope::UndeliveredOmitted { slot, first: 1, last: number },
             Envelope::Credit { by: from, number },
             Envelope::Missed {

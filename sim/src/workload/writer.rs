@@ -203,6 +203,13 @@ impl Writer {
         let Some(mut one) = one else { panic!("{}: {place} is answered twice", self.uid()) };
         let (reason, id, seq) = ack;
         let at = self.world.now();
+        if self.world.cluster.limits.borrow().are_tiny {
+            // The connection may have been paused until now, and a send's timeout starts when it is read.
+            flying
+                .iter_mut()
+                .filter(|later| later.attempt.place > place)
+                .for_each(|later| later.since = at);
+        }
         one.attempt.outcome = match reason {
             SUCCESS => Outcome::Acked { at, id, seq: Some(seq) },
             reason => Outcome::Refused { reason },

@@ -104,8 +104,8 @@ impl Completions {
         Completion::Message(self.last_message)
     }
 
-    /// The same completion, except that the channel's window does not wait for it.
-    pub(super) fn outside_window(&self, completion: Completion) -> Completion {
+    /// The completion with which a message entered its window; any other is its own parent.
+    pub(super) fn parent_of(&self, completion: Completion) -> Completion {
         let Completion::Message(number) = completion else {
             return completion;
         };
@@ -175,8 +175,12 @@ impl Completions {
     }
 
     /// A message was delivered to the sessions of a slot's users that are known here.
-    pub(super) fn await_endings(&mut self, ctx: &Context, job: &Job, part: &Part) {
+    pub(super) fn await_endings(&mut self, ctx: &mut Context, job: &Job, part: &Part) {
         let Job { message, except, completion, .. } = job;
+        if self.endings.awaited_by(part.slot).next().is_none() {
+            return;
+        }
+        let completion = &self.outside_window(ctx, message, *completion);
         let except = again(*except, ctx.now.clock_ms());
         let mut count = 0;
         for went_by in self.endings.awaited_by(part.slot) {

@@ -22,6 +22,7 @@ mod outgoing;
 mod parcels;
 mod pushes;
 mod receipts;
+mod stalled;
 mod unrouted;
 mod went_by;
 
@@ -89,6 +90,8 @@ pub(crate) struct Delivery {
     unrouted_count: usize,
     /// Bytes of retained parcels, except bulk ones, which channel windows limit.
     direct_size: usize,
+    /// Bytes of parcels that wait for an unreachable node outside their channel windows.
+    stalled_size: usize,
 }
 
 impl Delivery {
@@ -105,7 +108,10 @@ impl Delivery {
     /// Bytes queued here, apart from what channel windows account for.
     pub(crate) fn size(&self) -> usize {
         let unrouted: usize = self.unrouted.values().map(Line::size).sum();
-        self.direct_size + unrouted + self.pushes.iter().map(Push::size).sum::<usize>()
+        self.direct_size
+            + self.stalled_size
+            + unrouted
+            + self.pushes.iter().map(Push::size).sum::<usize>()
     }
 
     pub(crate) fn has_pushes(&self) -> bool {

@@ -132,7 +132,7 @@ impl Outgoing {
         }
         let is_current = |ctx: &Context| ctx.routing.node_reads(self.to.node, link::FLOW_CONTROL);
         if let Content::Deliver { message, parts, except } = &content
-            && parts.iter().all(|part| part.uids.as_set().is_some())
+            && content.has_member_sets()
             && is_current(ctx)
         {
             let sets = parts.iter().map(|part| self.sync(ctx, &message.channel, part));
@@ -251,6 +251,10 @@ impl Outgoing {
         filter(&mut self.control);
         self.messages.serve_all(filter);
         removed
+    }
+
+    pub(super) fn find(&mut self, number: u64) -> Option<&mut Kept> {
+        self.sent.get_mut(usize::try_from(number.wrapping_sub(self.first)).ok()?)?.as_mut()
     }
 
     pub(super) fn members_size(&self) -> usize {

@@ -32,6 +32,8 @@ pub(super) struct Kept {
     pub(super) kept_ms: i64,
     /// Its part of [`Delivery::direct_size`].
     size: usize,
+    /// Its part of [`Delivery::stalled_size`].
+    pub(super) stalled_size: usize,
 }
 
 /// For whom something is that is delivered late, again, or by the next home: sessions that came
@@ -183,17 +185,20 @@ impl Delivery {
         self.direct_size += size;
         let begin = ctx.next_number();
         let outgoing = self.outgoing.entry(to).or_insert_with(|| Outgoing::new(to, begin));
+        let kept_ms = ctx.now.clock_ms();
+        let mut kept = Kept { content, completion, of, kept_ms, size, stalled_size: 0 };
         if !own && !peer.is_some_and(|peer| peer.up) {
             outgoing.due_ms = Some(WHEN_TOLD);
+            kept.stall(ctx, &mut self.completions, &mut self.stalled_size);
         }
-        let kept_ms = ctx.now.clock_ms();
-        outgoing.push(ctx, Kept { content, completion, of, kept_ms, size });
+        outgoing.push(ctx, kept);
     }
 
     /// A parcel is no longer retained.
     pub(super) fn release_parcel(&mut self, ctx: &mut Context, kept: &Kept) {
         self.count -= 1;
         self.direct_size -= kept.size;
+        self.stalled_size -= kept.stalled_size;
         self.completions.release(ctx, kept.completion);
     }
 
@@ -233,9 +238,13 @@ impl Delivery {
     }
 
     /// The links to a node are down.
-    pub(crate) fn stop_parcels(&mut self, node: NodeId) {
+    pub(crate) fn stop_parcels(&mut self, ctx: &mut Context, node: NodeId) {
         for (to, outgoing) in &mut self.outgoing {
             if to.node == node {
+                outgoing.extract(|kept| {
+                    kept.stall(ctx, &mut self.completions, &mut self.stalled_size);
+                    false
+                });
                 outgoing.due_ms = Some(WHEN_TOLD);
             }
         }

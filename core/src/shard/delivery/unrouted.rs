@@ -240,7 +240,7 @@ impl Delivery {
         completion: Completion,
     ) {
         // A slot without a leader must not close the window of every channel that has a member in it.
-        let completion = self.completions.outside_window(completion);
+        let completion = self.completions.outside_window(ctx, &message, completion);
         self.completions.hold(completion);
         let except = again(except, ctx.now.clock_ms());
         let until_ms = ctx.now.mono_ms + KEPT_MS;

@@ -1,0 +1,65 @@
+//! Deliveries that wait for an unreachable node are retained, but leave their channel's window. Otherwise one node with
+//! flapping links would stop every group that has a member on it (G12).
+
+use super::{Completions, Delivery, parcels::Kept};
+use crate::{
+    budget::Queue,
+    channel_info::kind::is_pair,
+    envelope::Envelope,
+    id::ShardAddr,
+    link,
+    message::Message,
+    shard::{context::Context, flow::has_large_payload, task::Completion},
+};
+
+impl Completions {
+    /// The completion to hold instead, so that no channel window waits for it. If the window is on another shard, that
+    /// shard is notified.
+    pub(super) fn outside_window(
+        &self,
+        ctx: &mut Context,
+        message: &Message,
+        completion: Completion,
+    ) -> Completion {
+        if let Completion::Parcel(receipt) = completion
+            && (!is_pair(message.channel.kind) || has_large_payload(message))
+            && ctx.routing.node_reads(receipt.from.node, link::FLOW_CONTROL)
+        {
+            let (by, number) = (ctx.me(), receipt.number);
+            ctx.send_to(receipt.from, Envelope::Stalled { by, number });
+        }
+        self.parent_of(completion)
+    }
+}
+
+impl Kept {
+    /// Takes a parcel out of its channel's window, unless `total`, the bytes of such parcels, exceeds the budget.
+    pub(super) fn stall(
+        &mut self,
+        ctx: &mut Context,
+        completions: &mut Completions,
+        total: &mut usize,
+    ) {
+        let has_room = *total < ctx.settings.budget.limit(Queue::Delivery) / 2;
+        let Some(message) = self.content.message().filter(|_| has_room && self.stalled_size == 0)
+        else {
+            return;
+        };
+        // Member sets are shared with the channel.
+        self.stalled_size =
+            if self.content.has_member_sets() { message.size() } else { self.content.size() };
+        *total += self.stalled_size;
+        let completion = completions.outside_window(ctx, message, self.completion);
+        completions.hold(completion);
+        completions.release(ctx, std::mem::replace(&mut self.completion, completion));
+    }
+}
+
+impl Delivery {
+    /// The receiver of a parcel waits for an unreachable node.
+    pub(crate) fn on_stalled(&mut self, ctx: &mut Context, by: ShardAddr, number: u64) {
+        if let Some(kept) = self.outgoing.get_mut(&by).and_then(|outgoing| outgoing.find(number)) {
+            kept.stall(ctx, &mut self.completions, &mut self.stalled_size);
+        }
+    }
+}
