@@ -511,6 +511,10 @@ impl Groups {
         if status.matched.get(&to).copied().flatten() < purged {
             return Err(unwilling("it gets a snapshot first".into()));
         }
+        // It would not have the whole log in time. A node that stops has nothing to lose by trying.
+        if !self.is_retiring() && self.0.setup.transport.is_backlogged(to, group.shared.group) {
+            return Err(unwilling("its link has a backlog".into()));
+        }
         let frame = RaftRequest::Willing.encode().map_err(|error| unwilling(error.to_string()))?;
         let asked = self.0.setup.transport.call(to, node, group.shared.group, frame);
         let response = Runtime::timeout(WILLING_TIMEOUT, asked)

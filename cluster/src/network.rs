@@ -55,6 +55,8 @@ use crate::{
 const PIPELINE_COUNT_MAX: usize = 16;
 /// No further one is read from the log while this many bytes of entries are unacknowledged.
 const PIPELINE_SIZE_MAX: usize = 1 << 20;
+/// A stream whose first request is larger may wait for bandwidth, so a heartbeat precedes it.
+const ANNOUNCED_SIZE: usize = 16 << 10;
 /// How often during its timeout a request checks for a backlog.
 const BACKLOG_CHECK_COUNT: u32 = 4;
 /// A chunk of a snapshot must be taken within this time.
@@ -281,6 +283,17 @@ impl Peer {
         }
     }
 
+    /// Sends a heartbeat and ignores the response. A restarted follower starts elections until it knows its leader.
+    fn announce(&self, vote: Vote, timeout: Duration) {
+        let heartbeat = AppendEntriesRequest {
+            vote,
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        drop(self.append(heartbeat, timeout));
+    }
+
     async fn request_vote(
         &self,
         request: VoteRequest<TypeConfig>,
@@ -406,10 +419,14 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                     !request.entries.is_empty() || is_cluster || ballot.has_lone_voter();
                 ready(mem::take(&mut is_first) || is_needed)
             })
-            .map(move |request| {
+            .enumerate()
+            .map(move |(number, request)| {
                 let prev = request.prev_log_id;
                 let last = request.entries.last().map(|entry| entry.log_id).or(prev);
                 let size = request.entries.iter().map(payload_size).sum();
+                if number == 0 && size > ANNOUNCED_SIZE {
+                    self.announce(request.vote, timeout);
+                }
                 let appended = self.append(request, timeout);
                 (size, async move {
                     let response = appended.await?;

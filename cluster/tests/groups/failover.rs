@@ -189,6 +189,18 @@ fn a_leader_leads_on_when_its_heir_is_gone() {
 }
 
 #[test]
+fn leadership_is_not_transferred_over_a_backlogged_link() {
+    liveness(async || {
+        let cluster = Cluster::start().await;
+        let leader = cluster.leader().await;
+        cluster.world.borrow_mut().is_backlogged = true;
+        let result = cluster.nodes[&leader].groups.transfer(SLOT, NodeId(leader % 3 + 1)).await;
+        assert!(matches!(result, Err(MembershipError::Unwilling(..))));
+        assert!(cluster.nodes[&leader].is_leading(SLOT));
+    });
+}
+
+#[test]
 fn a_node_that_stops_takes_nothing_over() {
     liveness(async || {
         let mut cluster = Cluster::start().await;

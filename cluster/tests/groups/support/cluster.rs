@@ -27,6 +27,7 @@ pub(crate) struct World {
     pub(crate) nodes: BTreeMap<NodeId, Groups>,
     pub(crate) cut: BTreeSet<NodeId>,
     pub(crate) frames: usize,
+    pub(crate) is_backlogged: bool,
     /// Every frame, ping and answer takes up to this long.
     pub(crate) delay_max: Duration,
     dice: u64,
@@ -84,6 +85,10 @@ pub(crate) struct Wire {
 }
 
 impl Transport for Wire {
+    fn is_backlogged(&self, _: NodeId, _: GroupId) -> bool {
+        self.world.borrow().is_backlogged
+    }
+
     fn call(
         &self,
         to: NodeId,
@@ -211,6 +216,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             cut: BTreeSet::new(),
             frames: 0,
+            is_backlogged: false,
             delay_max: Duration::ZERO,
             dice: 7,
             start: Instant::now(),
