@@ -43,6 +43,8 @@ const TURN_COUNT_MAX: u32 = 64;
 const BUSY_MAX: Duration = Duration::from_micros(500);
 /// Sends after which it is, too: they wait in the ring until then, and cost the kernel more than the turn.
 const SEND_COUNT_MAX: usize = 32;
+/// How far timers, and with them the pings of links, may fall behind on a busy shard.
+const TIMER_LAG_MAX: Duration = Duration::from_millis(20);
 /// How soon a full ring is tried again, and a drain looked at, in milliseconds.
 const RETRY_MS: u64 = 1;
 const DRAIN_CHECK_MS: u64 = 10;
@@ -500,6 +502,11 @@ impl Yielder {
         self.rung.clear();
         self.handle.waker().0.event.write();
         self.rung.wait().await;
+        // monoio also polls I/O while tasks are runnable, so the eventfd does not prove that timers were served. A deadline
+        // in the past does: it is ready at once unless the timer wheel is behind it.
+        if let Some(past) = Instant::now().checked_sub(TIMER_LAG_MAX) {
+            monoio::time::sleep_until(past.into()).await;
+        }
         self.busy_since = Instant::now();
         self.handle.0.notify.clear();
     }

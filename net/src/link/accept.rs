@@ -295,9 +295,10 @@ pub(crate) async fn serve(inner: Rc<Inner>, fuse: Rc<Fuse>, greeted: Greeted, gr
         inner.kick(info.node);
     }
     let _ = accepted.wire.queue(&Frame::Welcome);
-    // A version 1 peer cannot ping in the middle of a frame. Its groups must not start elections for that.
+    // On a saturated link pings arrive late. Other bytes stand in for them, so that groups start no elections.
+    let ping_due_ms = Cell::new(0);
     let on_progress = || {
-        if info.purpose == Purpose::Bundle {
+        if info.purpose == Purpose::Bundle && inner.now_ms() >= ping_due_ms.get() {
             inner.inbound.heard(info.node, inner.now_ms());
         }
     };
@@ -306,6 +307,9 @@ pub(crate) async fn serve(inner: Rc<Inner>, fuse: Rc<Fuse>, greeted: Greeted, gr
             inner.handle.pause().await;
         }
         let frame = accepted.wire.read_frame_with(&mut reading, on_progress).await;
+        if matches!(frame, Ok(Frame::Ping { .. })) {
+            ping_due_ms.set(inner.now_ms() + settings.ping_ms);
+        }
         if accepted.is_over.get() {
             break WireError::Closed;
         }

@@ -202,7 +202,7 @@ pub trait LinkInbound {
     fn control(&self, from: HelloInfo, body: Bytes, respond: Responder);
     /// The links to a node came up or went down, or it counts as dead.
     fn peer(&self, node: NodeId, state: PeerState);
-    /// A ping of a node came; called before it is answered. Also called while a large frame delays pings.
+    /// A ping of a node came; called before it is answered. Also called while other traffic delays pings.
     fn heard(&self, from: NodeId, mono_ms: u64);
     /// Every shard of the node that has slots in common with this one has answered pings sent at `sent_mono_ms` (this
     /// node's clock) or later.

@@ -383,7 +383,7 @@ impl Wire {
         self.read_frame_with(reading, || ()).await
     }
 
-    /// The same, and reports each read of a large unfragmented frame.
+    /// The same, and reports each read that ends within a frame.
     pub(crate) async fn read_frame_with(
         self: &Rc<Self>,
         reading: &mut Reading,
@@ -393,6 +393,9 @@ impl Wire {
             if let Some(frame) = reading.reader.next_frame()? {
                 self.count_in(&frame);
                 return Ok(frame);
+            }
+            if reading.reader.blocking_size() > 0 {
+                on_progress();
             }
             self.yield_to_others(reading).await;
             match self.read(reading).await {
@@ -404,9 +407,6 @@ impl Wire {
                         self.mark();
                     }
                     opened?;
-                    if reading.reader.blocking_size() > PIECE_SIZE + READ_SIZE {
-                        on_progress();
-                    }
                 }
                 Err(error) if is_passing(&error) => {}
                 Err(error) => return Err(WireError::Io(error.to_string())),

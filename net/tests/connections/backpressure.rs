@@ -4,6 +4,7 @@ use std::{
     io::Write,
     net::TcpStream,
     sync::{Arc, Mutex, mpsc},
+    time::Duration,
 };
 
 use jindou_core::effect::{Event, Inbox, Now, Outbox, Stepped};
@@ -110,5 +111,30 @@ fn fan_out_waits_for_healthy_readers_and_evicts_stalled_ones() {
         });
         closed.recv_timeout(PATIENCE).unwrap();
         assert!((1..=5).contains(&node.sum(|counters| counters.closed_slow.get())));
+    }
+}
+
+/// Tasks that every turn wakes, like queued readers, can keep the run queue from ever being empty.
+#[test]
+fn timers_fire_while_every_turn_wakes_many_tasks() {
+    for driver in drivers() {
+        let (sender, fired) = mpsc::channel();
+        let _node = Plan::new(driver, 1).start(move |handle| {
+            for _ in 0..128 {
+                let handle = handle.clone();
+                drop(monoio::spawn(async move {
+                    loop {
+                        handle.pause().await;
+                        monoio::spawn(async {}).await;
+                    }
+                }));
+            }
+            drop(monoio::spawn(async move {
+                monoio::time::sleep(Duration::from_millis(50)).await;
+                sender.send(()).unwrap();
+            }));
+            echo
+        });
+        fired.recv_timeout(PATIENCE).unwrap();
     }
 }
