@@ -76,7 +76,7 @@ pub struct Cluster {
     seats: RefCell<BTreeMap<NodeId, Seat>>,
     dice: RefCell<Dice>,
     planted: Option<Planted>,
-    limits: RefCell<Limits>,
+    pub(crate) limits: RefCell<Limits>,
     starts: Cell<u64>,
 }
 

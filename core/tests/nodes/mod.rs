@@ -456,6 +456,7 @@ impl Nodes {
     /// Moves time on, and does nothing else.
     pub(crate) fn tick(&mut self, ms: u64) {
         self.now.mono_ms += ms;
+        self.now.mono_us += 1_000 * ms;
         self.now.unix_ms += i64::try_from(ms).unwrap();
         let now = self.now.mono_ms;
         let silent = self.stalled.iter().filter(|(_, since)| **since + SILENCE_MS <= now);

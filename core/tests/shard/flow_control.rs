@@ -301,6 +301,24 @@ fn g12_members_behind_a_broken_link_do_not_hold_the_window() {
 }
 
 #[test]
+fn g18_large_payloads_are_shed_while_replication_is_slow() {
+    let mut group = Group::new(READERS, |_| {});
+    let guest = group.nodes.connect(2, "guest");
+    let others = [0, 1].map(|number| group.nodes.connect(2, &member(number)));
+    group.nodes.hold_commits = true;
+    group.nodes.send_large(guest, "g", "slow", 20_000);
+    group.nodes.advance(3_000);
+    group.nodes.release_commits();
+    group.nodes.run();
+    for client in [others[0], others[1], guest] {
+        group.nodes.send_large(client, "g", "large", 600_000);
+    }
+    group.send(1);
+    group.nodes.advance(100);
+    assert_eq!((group.reasons(guest), group.reasons(group.writer)), (vec![1, 22], vec![1]));
+}
+
+#[test]
 fn evicted_member_sets_are_sent_again() {
     let mut group = Group::new(300, |_| {});
     group.send(1);

@@ -11,16 +11,26 @@ use super::{Context, RETRY_MS, RETRY_MS_MAX, Routing, WHEN_TOLD};
 use crate::{
     budget::Queue,
     code::Code,
+    effect::Now,
     envelope::{Changed, Envelope, Epoch, Origin, SendOutcome, SendTask},
     id::{ConnId, Name, NodeId, SlotId},
     link,
     map::SlotMap,
     message::Message,
     request::{Failure, Reply},
+    shard::flow::{Meter, has_large_payload},
 };
 
 /// The last quarter of the budget is reserved for clients' sends up to this size.
 const SMALL_SEND: usize = 4 << 10;
+
+/// A large payload that takes longer to be stored indicates congestion, which is assumed to last for [`CONGESTION_MS`].
+/// It is above the longest wait for a channel's window, which concerns only that channel.
+const SLOW_US: u64 = 2_200_000;
+const CONGESTION_MS: u64 = 3_000;
+/// During congestion, large payloads are limited to what was stored in this time, and at least to these bytes.
+const LARGE_WINDOW_MS: u64 = 250;
+const LARGE_WINDOW_MIN: usize = 1 << 20;
 
 /// A send that waits for its answer.
 #[derive(Debug)]
@@ -54,11 +64,40 @@ pub(crate) struct Sends {
     slots: SlotMap<ToSlot>,
     count: usize,
     size: usize,
+    /// Bytes of large payloads in flight, and recently stored.
+    large_size: usize,
+    large_stored: Meter<LARGE_WINDOW_MS>,
+    congested_until_ms: u64,
+}
+
+fn large_size_of(message: &Message) -> usize {
+    if has_large_payload(message) { message.payload.len() } else { 0 }
 }
 
 impl Sends {
+    /// Whether a large payload must be rejected. Every sender may have one send in flight, so on a slow link connection
+    /// windows alone would let many large ones delay all others by seconds.
+    fn sheds_large(&mut self, now_ms: u64) -> bool {
+        let window = self.large_stored.recent(now_ms).max(LARGE_WINDOW_MIN);
+        let sheds = now_ms < self.congested_until_ms && self.large_size >= window;
+        if sheds {
+            self.congested_until_ms = now_ms + CONGESTION_MS;
+        }
+        sheds
+    }
+
+    fn on_stored(&mut self, kept: &Kept, now: Now) {
+        if has_large_payload(&kept.task.message) {
+            self.large_stored.add(kept.task.message.payload.len(), now.mono_ms);
+            if now.mono_us.saturating_sub(kept.since_us) > SLOW_US {
+                self.congested_until_ms = now.mono_ms + CONGESTION_MS;
+            }
+        }
+    }
+
     fn forget(&mut self, kept: &Kept) {
         self.count -= 1;
+        self.large_size -= large_size_of(&kept.task.message);
         self.size -= kept.task.size();
     }
 }
@@ -137,8 +176,11 @@ impl Context {
         origin: Origin,
     ) {
         let size = SendTask::size_of(&message, recipients.as_deref());
+        let large_size = large_size_of(&message);
         let quarters = if size <= SMALL_SEND && origin.session().is_some() { 4 } else { 3 };
-        if self.routing.sends.size >= self.settings.budget.limit(Queue::Sends) / 4 * quarters {
+        if self.routing.sends.size >= self.settings.budget.limit(Queue::Sends) / 4 * quarters
+            || (large_size > 0 && self.routing.sends.sheds_large(self.now.mono_ms))
+        {
             self.vars.shed += 1;
             self.vars.flow.rejected_by_budget += 1;
             return match origin {
@@ -171,6 +213,7 @@ impl Context {
         }));
         self.routing.sends.count += 1;
         self.routing.sends.size += size;
+        self.routing.sends.large_size += large_size;
         if state.due_ms.is_some() {
             return;
         }
@@ -203,6 +246,9 @@ impl Context {
                 state.delay_ms = RETRY_MS;
                 state.shrink();
                 self.routing.sends.forget(&kept);
+                if code == Code::Success {
+                    self.routing.sends.on_stored(&kept, self.now);
+                }
                 self.vars.acks.count(self.now.mono_us.saturating_sub(kept.since_us));
                 // A rejection must be definite (G5), but another transmission may have been stored.
                 if code == Code::RateLimit && kept.transmissions > 1 {
