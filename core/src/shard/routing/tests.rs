@@ -81,7 +81,7 @@ fn what_waits_for_another_node_is_bounded_with_its_names() {
         ctx.keep_send(message, Some(vec![long.clone()]), false, origin);
     }
     let count = ctx.routing.send_count();
-    assert!((7_500..8_200).contains(&count), "{count} of 8 KiB are 64 MiB");
+    assert!((5_600..6_150).contains(&count), "{count} of 8 KiB are 48 MiB");
     assert_eq!(ctx.vars.shed, 40_000 - u64::try_from(count).unwrap());
 
     let (mut ctx, slot) = follower();
