@@ -208,7 +208,9 @@ impl Shard {
         if !moved.is_empty() {
             // Before any login: an announcement replaces what the leader knows.
             announce(ctx, &self.sessions, &moved);
-            ctx.repeat_requests(&moved);
+            for (conn, id) in ctx.repeat_requests(&moved) {
+                self.sessions.set_login_id(conn, id);
+            }
             for slot in &moved {
                 ctx.repeat_sends(*slot);
                 self.delivery.send_unrouted(ctx, *slot);

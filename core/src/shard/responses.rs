@@ -59,7 +59,7 @@ impl Shard {
         match self.ctx.take_response(id, response) {
             Ok(Some(finished)) => self.on_finished(finished),
             Err(ShardResponse::Welcome { session, uid, .. })
-                if !self.sessions.is_live(session.conn) =>
+                if !self.sessions.is_open(session.conn) =>
             {
                 let slot = self.ctx.slot_of(&uid);
                 self.ctx.send_to_slot(slot, Envelope::Left { session, uid });

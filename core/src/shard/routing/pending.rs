@@ -167,7 +167,6 @@ impl Context {
     /// Makes a request, again and again until there is a response or `request_ms` are over. Gives its
     /// number.
     pub(crate) fn ask(&mut self, request: ShardRequest, to: To, requester: Requester) -> u64 {
-        let id = self.next_number();
         let open = PendingRequest {
             request: Arc::new(request),
             to,
@@ -176,6 +175,11 @@ impl Context {
             refused: false,
             transmissions: 0,
         };
+        self.start_request(open)
+    }
+
+    fn start_request(&mut self, open: PendingRequest) -> u64 {
+        let id = self.next_number();
         self.routing.requests.size += open.request.size();
         self.routing.requests.open.insert(id, open);
         self.routing
@@ -314,12 +318,24 @@ impl Context {
     }
 
     /// These slots have a new leader, or its links came up.
-    pub(crate) fn repeat_requests(&mut self, slots: &Set<SlotId>) {
+    ///
+    /// The preceding announcement erases logins that are in flight, so a response to an earlier transmission must not
+    /// complete one (G8). They get new IDs, which are returned.
+    pub(crate) fn repeat_requests(&mut self, slots: &Set<SlotId>) -> Vec<(ConnId, u64)> {
+        let mut logins = Vec::new();
         let open = self.routing.requests.open.iter();
         let concerned = open.filter(|(_, o)| matches!(o.to, To::Slot(s) if slots.contains(&s)));
         for id in concerned.map(|(id, _)| *id).collect::<Vec<u64>>() {
-            self.send_request(id);
+            if let Some(open) = self.routing.requests.open.get(&id)
+                && let Requester::Session(conn) = open.requester
+                && let Some(login) = self.routing.requests.remove(id)
+            {
+                logins.push((conn, self.start_request(login)));
+            } else {
+                self.send_request(id);
+            }
         }
+        logins
     }
 
     pub(crate) fn repeat_due_requests(&mut self) {

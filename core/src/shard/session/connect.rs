@@ -150,6 +150,16 @@ impl Sessions {
         }
     }
 
+    /// The connection's login request has been repeated under a new ID.
+    pub(crate) fn set_login_id(&mut self, conn: ConnId, id: u64) {
+        if let Some(mut entry) = self.take_conn(conn) {
+            if let Session::Authenticating(pending) = &mut entry.link.session {
+                pending.login = id;
+            }
+            self.put_conn(entry);
+        }
+    }
+
     /// The user's slot has answered whether this connection may log in.
     pub(crate) fn on_logged_in(
         &mut self,
@@ -170,10 +180,13 @@ impl Sessions {
             Err(Code::AuthFail) if matches!(pending.jwt, Jwt::Bad(TokenFault::Unchecked)) => {
                 ctx.vars.jwts_refused.count(TokenFault::Unchecked);
                 entry.link.refuse_for_now(ctx, &pending, TokenFault::Unchecked.why());
+                entry.link.session = Session::Authenticating(pending);
                 return self.end(ctx, entry, CloseCode::GoingAway);
             }
             Err(code) => {
                 entry.link.refuse_connect(ctx, &pending, code);
+                // An earlier transmission may have registered the session; ending it in this state withdraws that.
+                entry.link.session = Session::Authenticating(pending);
                 return self.end(ctx, entry, CloseCode::Policy);
             }
         };

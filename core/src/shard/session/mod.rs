@@ -320,9 +320,8 @@ impl Sessions {
         self.conns.iter().flatten().map(|entry| entry.link.info(ctx)).collect()
     }
 
-    /// Whether the connection is past CONNECT.
-    pub(crate) fn is_live(&self, conn: ConnId) -> bool {
-        self.find(conn).is_some_and(|link| link.session.live().is_some())
+    pub(crate) fn is_open(&self, conn: ConnId) -> bool {
+        self.find(conn).is_some()
     }
 
     /// All sessions, as their users' slots should know them.
