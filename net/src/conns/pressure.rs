@@ -69,6 +69,10 @@ impl Conns {
     /// Disconnects stalled readers if output is high. Returns those that the machine considers open.
     pub(crate) fn evict_stalled(&mut self, now_ms: u64) -> Vec<ConnId> {
         let mut evicted = Vec::new();
+        if self.excess_size() == 0 && !self.watchlist.targets.is_empty() {
+            // They would be overdue at the start of the next burst.
+            self.watchlist.targets.clear();
+        }
         if self.eviction_deadline().is_none_or(|deadline_ms| now_ms < deadline_ms) {
             return evicted;
         }

@@ -119,6 +119,7 @@ impl Inner {
     /// Takes a new link in. An older one of the same shard is over: nothing of it may come after
     /// what comes on the new one.
     fn take_in(&self, accepted: &Rc<Accepted>) {
+        self.flush_intake(accepted.node());
         let mut all = self.accepted.borrow_mut();
         if accepted.info.purpose == Purpose::Bundle {
             for other in all.iter() {
@@ -152,6 +153,7 @@ impl Inner {
 
     /// Cuts off links that a node's shards have dialled.
     pub(crate) fn end_accepted(&self, node: NodeId, which: impl Fn(&Accepted) -> bool) {
+        self.flush_intake(node);
         for accepted in self.accepted.borrow().iter() {
             let is_bundle = accepted.info.purpose == Purpose::Bundle;
             if is_bundle && accepted.node() == node && which(accepted) {

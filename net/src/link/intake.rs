@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use jindou_core::id::NodeId;
 
 use super::{Inner, accept::Accepted};
 use crate::rt;
@@ -65,9 +66,22 @@ impl Inner {
         intake.queue_size.set(intake.queue_size.get() + size_of_entry(&body));
         intake.queue.borrow_mut().push_back((Rc::clone(link), body));
     }
+
+    /// Passes on everything that a node has queued, before one of its links is cut. Raft frames that were sent behind a
+    /// fence may have overtaken these envelopes, so they must not be dropped (G8).
+    pub(super) fn flush_intake(&self, node: NodeId) {
+        for (link, body) in self.intake.queue.take() {
+            if link.node() != node || link.is_over() {
+                self.intake.queue.borrow_mut().push_back((link, body));
+            } else {
+                self.intake.queue_size.update(|size| size - size_of_entry(&body));
+                self.inbound.envelopes(link.from(), body);
+            }
+        }
+    }
 }
 
-/// Runs while the queue has frames. Those of a link that was cut off are dropped, like the rest of its stream.
+/// Runs while the queue has frames.
 async fn drain(inner: Rc<Inner>) {
     loop {
         while let Some((link, body)) = inner.intake.pop(inner.handle.0.gate.turn()) {

@@ -2,7 +2,7 @@
 //!
 //! Pings and pongs go first, then the [`Class`]es in their order. Each class is FIFO, and so are the frames of each Raft
 //! group. Raft gets ahead of waiting envelopes by at most [`RAFT_LEAD_SIZE`]; after that both share the bandwidth equally.
-//! Large frames are sent in fragments, so that they do not block the other classes.
+//! The same holds for control and bulk. Large frames are sent in fragments, so that they do not block the other classes.
 
 #[cfg(test)]
 mod tests;
@@ -41,6 +41,8 @@ enum Class {
 struct Chunk {
     bytes: Vec<u8>,
     created: Instant,
+    /// In bulk: the [`Queue::end`] of the control frames that were queued before it, and may be of the same groups.
+    control_end: usize,
 }
 
 #[derive(Default)]
@@ -70,7 +72,7 @@ impl Queue {
         }
         let mut bytes = spare.pop().unwrap_or_default();
         let result = write(&mut bytes);
-        self.chunks.push_back(Chunk { bytes, created: Instant::now() });
+        self.chunks.push_back(Chunk { bytes, created: Instant::now(), control_end: 0 });
         result
     }
 
@@ -97,6 +99,8 @@ pub(super) struct Output {
     fence: usize,
     /// Bytes by which the other classes are ahead of envelopes, since both have been waiting.
     raft_lead: isize,
+    /// The same for control against bulk.
+    control_lead: isize,
     size: usize,
     spare: Vec<Vec<u8>>,
 }
@@ -135,6 +139,9 @@ impl Output {
         {
             self.size += self.bulk.append(CHUNK_SIZE, &mut self.spare, encode);
             self.bulk_ends.insert(*group, self.bulk.end());
+            if let Some(chunk) = self.bulk.chunks.back_mut() {
+                chunk.control_end = self.control.end();
+            }
         } else {
             self.size += self.control.append(CHUNK_SIZE, &mut self.spare, encode);
         }
@@ -177,13 +184,24 @@ impl Output {
             self.size -= size;
             let size = size.cast_signed();
             self.raft_lead += if class == Class::Envelopes { -size } else { size };
+            match class {
+                Class::Control => self.control_lead += size,
+                Class::Bulk => self.control_lead = (self.control_lead - size).max(0),
+                Class::Envelopes => {}
+            }
         }
         (!out.is_empty()).then_some(out)
     }
 
     fn next_class(&mut self) -> Option<Class> {
         let waiting = |queue: &Queue, class| (!queue.chunks.is_empty()).then_some(class);
-        let raft = waiting(&self.control, Class::Control).or(waiting(&self.bulk, Class::Bulk));
+        if self.bulk.chunks.front().is_none_or(|chunk| chunk.control_end > self.control.sent_count)
+        {
+            self.control_lead = 0;
+        }
+        let control =
+            waiting(&self.control, Class::Control).filter(|_| self.control_lead < RAFT_LEAD_SIZE);
+        let raft = control.or(waiting(&self.bulk, Class::Bulk));
         let envelopes = waiting(&self.envelopes, Class::Envelopes);
         if raft.is_none() || envelopes.is_none() {
             self.raft_lead = 0;

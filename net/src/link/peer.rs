@@ -284,6 +284,7 @@ impl Inner {
         self.count_links();
         tracing::debug!(node = node.0, shards = info.shard_count, "a node is up");
         let up = PeerState::Up { incarnation: info.incarnation, shard_count: info.shard_count };
+        self.flush_intake(node);
         self.inbound.peer(node, up);
         self.end_accepted(node, |accepted| accepted.incarnation() != info.incarnation);
         self.release_held(node, info.incarnation);

@@ -97,6 +97,7 @@ impl Inner {
     fn end_silent(&self, now_ms: u64) {
         for accepted in self.accepted.borrow().iter() {
             if accepted.is_silent(now_ms, self.settings.silence_ms) {
+                self.flush_intake(accepted.node());
                 accepted.end();
             }
         }

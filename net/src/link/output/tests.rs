@@ -95,3 +95,13 @@ fn raft_does_not_overtake_a_fence() {
     link.raft(2, 1, 10);
     assert_eq!(link.drain(), [1, 2, 3]);
 }
+
+#[test]
+fn small_requests_neither_starve_a_large_one_nor_fall_behind_it() {
+    let mut link = Link::new(true);
+    (0..40).for_each(|_| link.raft(1, 1, BULK_SIZE));
+    link.raft(2, 1, 2 * BULK_SIZE);
+    (0..40).for_each(|_| link.raft(3, 2, BULK_SIZE));
+    let position = link.drain().iter().position(|tag| *tag == 2).unwrap();
+    assert!((40..60).contains(&position), "{position}");
+}
