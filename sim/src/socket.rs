@@ -37,6 +37,8 @@ pub struct Socket {
     back_ns: Cell<u64>,
     /// While the node has paused reading: what has arrived since.
     unread: RefCell<Option<Vec<Heard>>>,
+    /// When the node last resumed reading.
+    resumed_ns: Cell<u64>,
 }
 
 impl Socket {
@@ -51,6 +53,7 @@ impl Socket {
             there_ns: Cell::new(0),
             back_ns: Cell::new(0),
             unread: RefCell::default(),
+            resumed_ns: Cell::new(0),
         });
         let (accepted, desk) = (socket.clone(), desk.clone());
         socket.send(move || {
@@ -110,8 +113,14 @@ impl Socket {
         if is_paused {
             self.unread.borrow_mut().get_or_insert_default();
         } else {
+            self.resumed_ns.set(Executor::current().now_ns());
             self.unread.take().into_iter().flatten().for_each(|input| self.reach_node(input));
         }
+    }
+
+    /// Whether reading was paused at any time since then.
+    pub fn was_paused_since(&self, since_ns: u64) -> bool {
+        self.unread.borrow().is_some() || self.resumed_ns.get() > since_ns
     }
 
     /// What the client hears next, and when it was there.

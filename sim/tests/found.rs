@@ -185,3 +185,17 @@ fn who_logs_in_as_a_node_starts_and_stays_away_after_its_crash_is_told_to_be_off
 fn g6_a_node_that_joins_has_nobody_hear_old_messages_again() {
     holds_as_drawn(601651);
 }
+
+#[test]
+fn g8_a_login_in_flight_survives_a_repeated_announcement() {
+    for seed in [4403139, 4409313] {
+        keeps_promises(&Case::of(seed));
+    }
+}
+
+#[test]
+fn g13_sends_through_an_earlier_release_wait_for_a_throttled_channel() {
+    for seed in [4404001, 4409467] {
+        keeps_promises(&Case::of(seed));
+    }
+}

@@ -316,6 +316,38 @@ fn g18_large_payloads_are_shed_while_replication_is_slow() {
     group.send(1);
     group.nodes.advance(100);
     assert_eq!((group.reasons(guest), group.reasons(group.writer)), (vec![1, 22], vec![1]));
+
+    // Replication is fast again, so further bursts do not prolong the shedding.
+    for _ in 0..2 {
+        group.nodes.advance(2_000);
+        for client in [others[0], others[1], guest] {
+            group.nodes.send_large(client, "g", "large", 600_000);
+        }
+        group.nodes.advance(100);
+    }
+    assert_eq!(group.reasons(guest), [22, 1]);
+}
+
+#[test]
+fn g13_a_large_backlog_during_failover_closes_no_session() {
+    let mut group = Group::new(READERS, |_| {});
+    let mut slots = (0..READERS).map(|number| (number, group.nodes.slot_of(&member(number))));
+    let (number, slot) = slots.rfind(|(_, slot)| *slot != group.nodes.slot_of("g")).unwrap();
+    let reader = group.readers.swap_remove(number);
+    for other in std::mem::replace(&mut group.readers, vec![reader]) {
+        group.nodes.hang_up(other);
+    }
+    group.nodes.lead(slot, 1);
+    group.nodes.advance(2_000);
+    group.nodes.kill(1);
+    for number in 0..15 {
+        group.nodes.send_large(group.writer, "g", &number.to_string(), 600_000);
+        group.nodes.advance(50);
+    }
+    group.nodes.lead_elsewhere(1);
+    group.nodes.advance(3_000);
+    assert!(!group.nodes.closed.contains(&reader));
+    group.assert_delivered(15);
 }
 
 #[test]

@@ -161,6 +161,11 @@ impl Client {
         self.socket.write(self.speech.ping());
     }
 
+    /// Whether the node has applied backpressure to this connection since then.
+    pub fn was_paused_since(&self, since_ns: u64) -> bool {
+        self.socket.was_paused_since(since_ns)
+    }
+
     /// When the last thing came that was looked at.
     pub fn heard(&self) -> u64 {
         self.heard

@@ -173,6 +173,12 @@ impl Writer {
             match session.next(&self.route, self.wait()).await {
                 Some(Event::Ack { place, reason, id, seq }) => {
                     self.acked(&mut flying, place, (reason, id, seq));
+                    // A send's timeout starts when it is read, which an earlier send can delay.
+                    for later in flying.iter_mut().filter(|later| later.attempt.place > place) {
+                        if session.client.was_paused_since(later.since) {
+                            later.since = world.now();
+                        }
+                    }
                 }
                 Some(Event::Recv { channel, message, at }) => {
                     world.pushed(self.uid(), connection, &channel, (message, at));
@@ -203,13 +209,6 @@ impl Writer {
         let Some(mut one) = one else { panic!("{}: {place} is answered twice", self.uid()) };
         let (reason, id, seq) = ack;
         let at = self.world.now();
-        if self.world.cluster.limits.borrow().are_tiny {
-            // The connection may have been paused until now, and a send's timeout starts when it is read.
-            flying
-                .iter_mut()
-                .filter(|later| later.attempt.place > place)
-                .for_each(|later| later.since = at);
-        }
         one.attempt.outcome = match reason {
             SUCCESS => Outcome::Acked { at, id, seq: Some(seq) },
             reason => Outcome::Refused { reason },

@@ -60,7 +60,8 @@ impl SendGate {
     /// Rejects the sends that cannot wait any longer.
     pub(crate) fn shed(&mut self, ctx: &mut Context) {
         let mut notified = Set::default();
-        for (task, epoch) in ctx.flow.shed(&ctx.settings, ctx.now.mono_ms) {
+        let is_definite = |node| ctx.routing.node_reads(node, link::FLOW_CONTROL);
+        for (task, epoch) in ctx.flow.shed(&ctx.settings, ctx.now.mono_ms, is_definite) {
             let (channel, from) = (&task.message.channel, task.from);
             let slot = channel.slot(ctx.settings.slot_count);
             if !self.is_current(slot, from, epoch) || !ctx.routing.is_up(from.node) {

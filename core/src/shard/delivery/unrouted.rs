@@ -8,6 +8,7 @@ use super::{
     parcels::{Kept, again},
 };
 use crate::{
+    budget::Queue,
     envelope::{Content, Envelope, Epoch, Except, Part, Receipt, Uids},
     id::{ChannelId, ShardAddr, SlotId},
     message::SharedMessage,
@@ -21,6 +22,8 @@ use crate::{
 /// What may wait for the home of one slot: messages, and bytes.
 const COUNT_MAX: usize = 8_192;
 const SIZE_MAX: usize = 8 << 20;
+/// A full line applies backpressure for as long as a failover may take, before its sessions are closed.
+const FAILOVER_MS: u64 = 5_000;
 
 /// Recipients whose home is not known, or a fan-out whose base channel's slot has no leader.
 #[derive(Debug)]
@@ -29,7 +32,7 @@ struct Unrouted {
     to: To,
     except: Except,
     completion: Completion,
-    until_ms: u64,
+    since_ms: u64,
 }
 
 #[derive(Debug)]
@@ -69,10 +72,15 @@ impl Line {
         self.queue.push_back(unrouted);
     }
 
-    /// Whether there is too much, or the first has waited too long.
-    fn is_given_up(&self, now_ms: u64) -> bool {
-        let full = self.queue.len() > COUNT_MAX || self.size > SIZE_MAX;
-        full || self.queue.front().is_some_and(|first| first.until_ms <= now_ms)
+    fn is_full(&self) -> bool {
+        self.queue.len() > COUNT_MAX || self.size > SIZE_MAX
+    }
+
+    /// Whether the first has waited too long, or the line exceeds its limit by more than `overdraft` bytes.
+    fn is_given_up(&self, now_ms: u64, overdraft: usize) -> bool {
+        let timeout_ms = if self.is_full() { FAILOVER_MS } else { KEPT_MS };
+        self.size.saturating_sub(SIZE_MAX) > overdraft
+            || self.queue.front().is_some_and(|first| first.since_ms + timeout_ms <= now_ms)
     }
 
     pub(super) fn size(&self) -> usize {
@@ -240,11 +248,14 @@ impl Delivery {
         completion: Completion,
     ) {
         // A slot without a leader must not close the window of every channel that has a member in it.
-        let completion = self.completions.outside_window(ctx, &message, completion);
+        let completion = if self.unrouted.get(&slot).is_some_and(Line::is_full) {
+            completion
+        } else {
+            self.completions.outside_window(ctx, &message, completion)
+        };
         self.completions.hold(completion);
         let except = again(except, ctx.now.clock_ms());
-        let until_ms = ctx.now.mono_ms + KEPT_MS;
-        let unrouted = Unrouted { message, to, except, completion, until_ms };
+        let unrouted = Unrouted { message, to, except, completion, since_ms: ctx.now.mono_ms };
         self.unrouted.entry(slot).or_default().push(unrouted);
         self.count += 1;
         self.unrouted_count += 1;
@@ -254,7 +265,12 @@ impl Delivery {
 
     /// What is too much, or has waited too long. Sessions that it was for must come again and read.
     fn give_up_unrouted(&mut self, ctx: &mut Context, slot: SlotId) {
-        if !self.unrouted.get(&slot).is_some_and(|line| line.is_given_up(ctx.now.mono_ms)) {
+        let overdraft = ctx.settings.budget.limit(Queue::Delivery);
+        if !self
+            .unrouted
+            .get(&slot)
+            .is_some_and(|line| line.is_given_up(ctx.now.mono_ms, overdraft))
+        {
             return;
         }
         // The rest is for the same sessions. Dropping it too closes them once rather than once per message.
@@ -321,9 +337,9 @@ mod tests {
                     to: To::Uids(Uids::List(next())),
                     except: Except::None,
                     completion: Completion::None,
-                    until_ms: u64::MAX,
+                    since_ms: 0,
                 });
-                if line.is_given_up(0) {
+                if line.is_given_up(FAILOVER_MS, usize::MAX) {
                     return line.queue.len() - 1;
                 }
             }

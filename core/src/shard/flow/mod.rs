@@ -12,7 +12,7 @@ pub(crate) use self::{fair_queue::FairQueue, meter::Meter};
 use crate::{
     budget::Queue,
     envelope::{Epoch, SendTask},
-    id::{ChannelId, Name, SessionAddr, ShardAddr},
+    id::{ChannelId, Name, NodeId, SessionAddr, ShardAddr},
     map::{Map, Set},
     message::Message,
     settings::Settings,
@@ -243,7 +243,14 @@ impl Flow {
 
     /// Removes the sends to reject: those that have waited too long, and those beyond the budget. In an overloaded
     /// channel each sender keeps one window of sends, so that a flood is rejected promptly and others are not.
-    pub(crate) fn shed(&mut self, settings: &Settings, now_ms: u64) -> Vec<Attempt> {
+    ///
+    /// A node that cannot report a definite rejection gains nothing from a prompt one: its sends wait longer.
+    pub(crate) fn shed(
+        &mut self,
+        settings: &Settings,
+        now_ms: u64,
+        is_definite: impl Fn(NodeId) -> bool,
+    ) -> Vec<Attempt> {
         let mut shed = Vec::new();
         if self.shed_at_ms().is_none_or(|due_ms| now_ms < due_ms) {
             return shed;
@@ -264,11 +271,16 @@ impl Flow {
             }
             let limit = window.limit(&self.load, now_ms);
             window.waiting.serve_all(|sends| {
+                let is_prompt =
+                    sends.front().is_some_and(|((task, _), _)| is_definite(task.from.node));
+                let wait_ms = if is_prompt { wait_ms } else { settings.request_ms * 4 / 5 };
                 while shed.len() < SHED_COUNT_MAX {
                     let expired = sends.pop_front_if(|(_, since_ms)| *since_ms + wait_ms <= now_ms);
                     window.is_overloaded |= expired.is_some();
-                    let is_excess = self.waiting_size > size_max
-                        || (window.is_overloaded && sends.len() > limit);
+                    let is_trimmed =
+                        (is_prompt && window.is_overloaded) || self.waiting_size > size_max / 2;
+                    let is_excess =
+                        self.waiting_size > size_max || (is_trimmed && sends.len() > limit);
                     let Some((attempt, _)) = expired.or_else(|| sends.pop_back_if(|_| is_excess))
                     else {
                         break;

@@ -28,6 +28,8 @@ const SMALL_SEND: usize = 4 << 10;
 /// It is above the longest wait for a channel's window, which concerns only that channel.
 const SLOW_US: u64 = 2_200_000;
 const CONGESTION_MS: u64 = 3_000;
+/// Rejections prolong congestion only while large payloads still take this long.
+const STILL_SLOW_US: u64 = 100_000;
 /// During congestion, large payloads are limited to what was stored in this time, and at least to these bytes.
 const LARGE_WINDOW_MS: u64 = 250;
 const LARGE_WINDOW_MIN: usize = 1 << 20;
@@ -67,6 +69,8 @@ pub(crate) struct Sends {
     /// Bytes of large payloads in flight, and recently stored.
     large_size: usize,
     large_stored: Meter<LARGE_WINDOW_MS>,
+    /// How long the last of them took.
+    large_latency_us: u64,
     congested_until_ms: u64,
 }
 
@@ -80,7 +84,7 @@ impl Sends {
     fn sheds_large(&mut self, now_ms: u64) -> bool {
         let window = self.large_stored.recent(now_ms).max(LARGE_WINDOW_MIN);
         let sheds = now_ms < self.congested_until_ms && self.large_size >= window;
-        if sheds {
+        if sheds && self.large_latency_us > STILL_SLOW_US {
             self.congested_until_ms = now_ms + CONGESTION_MS;
         }
         sheds
@@ -89,7 +93,8 @@ impl Sends {
     fn on_stored(&mut self, kept: &Kept, now: Now) {
         if has_large_payload(&kept.task.message) {
             self.large_stored.add(kept.task.message.payload.len(), now.mono_ms);
-            if now.mono_us.saturating_sub(kept.since_us) > SLOW_US {
+            self.large_latency_us = now.mono_us.saturating_sub(kept.since_us);
+            if self.large_latency_us > SLOW_US {
                 self.congested_until_ms = now.mono_ms + CONGESTION_MS;
             }
         }
