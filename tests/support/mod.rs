@@ -11,6 +11,7 @@ pub mod nodes;
 pub mod ports;
 pub mod shim;
 pub mod socket;
+pub mod volume;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
