@@ -155,7 +155,7 @@ impl Group {
             leading: self.is_leading(),
             may_vote: self.log.borrow().voting().may_vote(),
             lease_ms: self.lease_ms.get(),
-            retiring: self.liveness.retiring.get(),
+            retiring: self.is_paused() || self.liveness.retiring.get(),
         }
     }
 

@@ -70,6 +70,9 @@ impl Group {
             RaftRequest::Append { vote, prev, entries, commit, log_end } => {
                 let request = append_from_wire(vote, prev, entries, commit).map_err(text)?;
                 self.meet(&request.vote, log_end).await?;
+                if self.is_paused() && !request.entries.is_empty() {
+                    return self.append_while_paused(request).await;
+                }
                 let response = self.raft().append_entries(request).await.map_err(text)?;
                 Ok(response.into())
             }
@@ -102,6 +105,9 @@ impl Group {
                 let vote = leader_vote(vote).map_err(text)?;
                 check_meta(&vote, &meta)?;
                 self.meet(&vote, log_end).await?;
+                if self.is_paused() {
+                    return crate::pause::reject().await;
+                }
                 self.begin_snapshot(vote, transfer.into(), meta).await
             }
             RaftRequest::Willing => self.ensure_willing().map(|()| RaftResponse::Taken),
@@ -119,6 +125,9 @@ impl Group {
 
     /// Whether this replica takes leadership over.
     fn ensure_willing(&self) -> Result<(), String> {
+        if self.is_paused() {
+            return Err("the disk of this node is full".into());
+        }
         if self.liveness.retiring.get() {
             return Err("this node stops".into());
         }

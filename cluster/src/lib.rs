@@ -41,6 +41,7 @@ mod log_page;
 mod log_store;
 mod network;
 mod opening;
+mod pause;
 pub mod placement;
 mod proposal;
 mod record;

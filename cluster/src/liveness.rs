@@ -38,6 +38,8 @@ pub(crate) struct Liveness {
     pub(crate) started: Instant,
     pub(crate) promise: Duration,
     pub(crate) lease: Duration,
+    /// See [`crate::pause`].
+    pub(crate) is_replication_paused: Cell<bool>,
     /// A moment of the owner's clock and of the runtime's.
     clock: Cell<(u64, Instant)>,
     peers: RefCell<BTreeMap<u64, Peer>>,
@@ -56,6 +58,7 @@ impl Liveness {
             started,
             promise,
             lease,
+            is_replication_paused: Cell::new(false),
             clock: Cell::new((0, started)),
             peers: RefCell::default(),
             elections: Cell::new(0),

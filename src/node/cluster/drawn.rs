@@ -11,7 +11,6 @@ use jindou_cluster::{
     control::metadata::{LOGIN_KEY, MANAGER_TOKEN, SharedMetadata},
 };
 use jindou_core::{
-    entry::FORMAT,
     request::{Reply, Request, Target},
     shard::CLUSTER_SLOT,
 };
@@ -129,7 +128,7 @@ pub(in crate::node) fn logouts(metadata: &SharedMetadata, prefix: &str) -> Vec<B
     })
 }
 
-/// Whether a node of the release before may still belong to the cluster.
+/// Whether a member may predate entry format 4, and so may neither honour a drain nor bind logins to passwords.
 pub(in crate::node) fn has_older_nodes(metadata: &SharedMetadata) -> bool {
-    metadata.read(|metadata| metadata.format < FORMAT)
+    metadata.read(|metadata| metadata.format < 4)
 }
