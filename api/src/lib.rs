@@ -62,7 +62,7 @@ pub use self::{
     api::{Api, Judged, Port},
     cluster::{
         ClusterChange, ClusterView, LogEntryView, LogPage, LogQuery, NodeStatus, NodeView,
-        Recovery, ReplicaRole, ReplicaView, SlotView, next_leader,
+        Recovery, ReplicaRole, ReplicaView, SlotView, Verification, next_leader,
     },
     figures::{ClusterFigures, GroupFigures, PeerFigures},
     http::{HttpRequest, HttpResponse},

@@ -13,7 +13,7 @@ use jindou_core::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    cluster::{ClusterChange, ClusterView, LogPage, LogQuery, Recovery, ReplicaView},
+    cluster::{ClusterChange, ClusterView, LogPage, LogQuery, Recovery, ReplicaView, Verification},
     figures::ClusterFigures,
     plugin::{
         host::{PluginAnswer, PluginAsk, PluginCall, PluginFault, PluginReply},
@@ -70,6 +70,14 @@ pub trait Node {
 
     /// Makes a cluster of this node alone: the majority is lost for ever. An error is for the operator.
     fn recover(&self) -> LocalBoxFuture<'_, Result<Recovery, String>>;
+    /// Compares the replicas of a slot at one log index. `None`: still in progress; call it again.
+    fn verify(&self, _slot: SlotId) -> LocalBoxFuture<'_, Result<Option<Verification>, String>> {
+        async { Err("verification is not available for this request".to_owned()) }.boxed_local()
+    }
+    /// The members on the other side of a history fork.
+    fn diverged_members(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
     /// A page of a replica's log, of any node.
     fn logs(&self, query: LogQuery) -> LocalBoxFuture<'_, Result<LogPage, String>>;
     /// The key that signs log-ins of managers: drawn once by the cluster and the same at all its

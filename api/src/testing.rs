@@ -29,7 +29,7 @@ use jindou_core::{
 use crate::{
     Api, ApiSettings, ClusterChange, ClusterFigures, ClusterView, Health, HttpRequest,
     HttpResponse, Io, LogPage, LogQuery, Node, PastQuery, Port, Process, Recovery, ReplicaView,
-    Secret, Series, Warning,
+    Secret, Series, Verification, Warning,
     manager::testing::{admin, admin_token},
 };
 
@@ -195,6 +195,10 @@ impl Node for Rc<FakeNode> {
     fn recover(&self) -> LocalBoxFuture<'_, Result<Recovery, String>> {
         let lost = vec![SlotId(9)];
         async { Ok(Recovery { kept: vec![SlotId(1)], doubtful: Vec::new(), lost }) }.boxed_local()
+    }
+
+    fn verify(&self, _: SlotId) -> LocalBoxFuture<'_, Result<Option<Verification>, String>> {
+        async { Ok(Some(Verification::default())) }.boxed_local()
     }
 
     fn logs(&self, query: LogQuery) -> LocalBoxFuture<'_, Result<LogPage, String>> {

@@ -24,6 +24,7 @@ fn sealed(body: &[u8]) -> Vec<u8> {
 /// Reads a body as everything that a peer may send. An error, or the same once it was written and
 /// read again.
 pub fn frame(body: &[u8]) {
+    crate::control::history::fuzz(body);
     let frame = sealed(body);
     if let Ok(response) = RaftResponse::decode(&frame) {
         assert_eq!(RaftResponse::decode(&response.encode()).expect("ours"), response);

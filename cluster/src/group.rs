@@ -83,6 +83,8 @@ pub(crate) struct Group {
     alone: Cell<bool>,
     /// The log is being purged.
     compacting: Cell<bool>,
+    /// The end of the log when the group was opened.
+    last_at_open: Option<RaftLogId>,
 }
 
 /// What a group is made of.
@@ -113,6 +115,7 @@ impl Group {
             positions,
             election,
         } = parts;
+        let last_at_open = store.core().borrow().last();
         let group = Rc::new(Self {
             shared,
             lanes,
@@ -140,6 +143,7 @@ impl Group {
             failed: Cell::new(false),
             alone: Cell::new(false),
             compacting: Cell::new(false),
+            last_at_open,
         });
         let weak = Rc::downgrade(&group);
         group.shared.on_asleep(Box::new(move || {
@@ -206,6 +210,8 @@ impl Group {
         if self.alone.get() {
             // Nobody will ask for it again.
             self.log.borrow_mut().forget_to(log_id.index);
+        } else if Some(to_raft(log_id)) > self.last_at_open {
+            self.positions.note_commit();
         }
         if self.reviewed.get() != self.shared.led_term() {
             self.review();

@@ -69,6 +69,8 @@ impl Group {
         match request {
             RaftRequest::Append { vote, prev, entries, commit, log_end } => {
                 let request = append_from_wire(vote, prev, entries, commit).map_err(text)?;
+                let ids = request.entries.iter().map(|entry| entry.log_id);
+                self.ensure_same_history(&request.vote, ids.chain(request.prev_log_id))?;
                 self.meet(&request.vote, log_end).await?;
                 if self.is_paused() && !request.entries.is_empty() {
                     return self.append_while_paused(request).await;
@@ -104,6 +106,7 @@ impl Group {
                 };
                 let vote = leader_vote(vote).map_err(text)?;
                 check_meta(&vote, &meta)?;
+                self.ensure_same_history(&vote, meta.last_log_id)?;
                 self.meet(&vote, log_end).await?;
                 if self.is_paused() {
                     return crate::pause::reject().await;

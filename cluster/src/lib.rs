@@ -25,8 +25,10 @@
 //! A group lives on its shard: nothing here is `Send`, and one thread runs all of it.
 
 mod ballot;
+mod barrier;
 mod change;
 pub mod control;
+mod divergence;
 mod election;
 mod frame;
 #[cfg(any(test, fuzzing))]

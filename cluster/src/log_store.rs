@@ -99,6 +99,10 @@ impl LogCore {
         self.last
     }
 
+    pub(crate) fn committed(&self) -> Option<RaftLogId> {
+        self.committed
+    }
+
     pub(crate) fn voting(&self) -> VotingState {
         self.voting
     }

@@ -17,6 +17,7 @@ use jindou_core::{
 };
 
 use crate::{
+    barrier::Barrier,
     proposal::{Proposals, Verdict},
     types::{GroupId, SnapshotMeta, Vote},
 };
@@ -68,6 +69,7 @@ pub(crate) struct Shared {
     /// Starts to wake the group.
     on_asleep: RefCell<Option<Box<dyn Fn()>>>,
     pub(crate) incoming: RefCell<Option<Incoming>>,
+    pub(crate) barrier: Cell<Option<Barrier>>,
 }
 
 impl Shared {
@@ -87,6 +89,7 @@ impl Shared {
             asleep: RefCell::default(),
             on_asleep: RefCell::default(),
             incoming: RefCell::default(),
+            barrier: Cell::new(None),
         }
     }
 
@@ -103,6 +106,11 @@ impl Shared {
 
     pub(crate) fn applied(&self) -> Option<LogId> {
         self.applied.get()
+    }
+
+    /// The index of the last entry that the shard has applied or is about to apply.
+    pub(crate) fn last_given(&self) -> u64 {
+        self.given.get().max(self.applied().map(|applied| applied.index)).unwrap_or(0)
     }
 
     /// The shard has applied an entry.

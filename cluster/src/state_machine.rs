@@ -144,6 +144,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.lanes.wait_for_state(&self.shared).await;
         let (mut last, mut count, mut size) = (None, 0, 0);
         while let Some((entry, responder)) = entries.try_next().await? {
+            self.shared.pass_barrier(entry.log_id.index).await;
             self.shared.ensure_open()?;
             last = Some(entry.log_id.index);
             count += 1;

@@ -143,13 +143,23 @@ impl Cluster {
 
     /// An operator writes the same list for all nodes, with where they are now.
     pub fn configure(&self) {
+        self.update_seeds();
+        let list = self.addresses();
+        self.seats.borrow_mut().values_mut().for_each(|seat| seat.list.clone_from(&list));
+    }
+
+    fn addresses(&self) -> Vec<(NodeId, String)> {
+        self.seats.borrow().iter().map(|(node, seat)| (*node, seat.address.clone())).collect()
+    }
+
+    /// Points every `cluster.seed` at the current address of its node.
+    pub fn update_seeds(&self) {
+        let list = self.addresses();
         let mut seats = self.seats.borrow_mut();
-        let list: Vec<_> = seats.iter().map(|(node, seat)| (*node, seat.address.clone())).collect();
         for (node, address) in seats.values_mut().filter_map(|seat| seat.join.as_mut()) {
             let listed = list.iter().find(|(listed, _)| listed == node);
             listed.into_iter().for_each(|(_, now)| address.clone_from(now));
         }
-        seats.values_mut().for_each(|seat| seat.list.clone_from(&list));
     }
 
     /// Whether the configuration of a node leads to another one, where that is now.

@@ -122,7 +122,10 @@ impl Host for SimHost {
         place: Place,
         request: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, String>> {
-        let is_address = matches!(read_request(&request), Ok(ControlRequest::Here { .. }));
+        let is_address = matches!(
+            read_request(&request),
+            Ok(ControlRequest::Here { .. } | ControlRequest::Addresses { .. })
+        );
         if is_address && self.common.planted == Some(Planted::AddressUntold) {
             return async { Err("planted".to_owned()) }.boxed_local();
         }

@@ -129,6 +129,7 @@ impl Process {
             format: if planted == Some(Planted::FormatTooEarly) { FORMAT } else { format },
             version: format!("reads {format}"),
             written_ms: None,
+            directory_id: None,
         };
         let positions = Arc::new(Positions::new(lanes.log.clone()));
         let gate = Rc::new(Gate::new(Arc::new(control::Common::new(configured)), positions));

@@ -142,11 +142,21 @@ async fn exercise(case: &Case, cluster: &Rc<Cluster>) -> Result<Outcome, Violati
     let limits = history::Limits { is_crowded: true, ..history::Limits::default() };
     let mut violations = history::check_within(&history, &limits);
     violations.extend(compare(cluster).await);
+    violations.extend(false_fork_alarms(cluster));
     violations.extend(undrained);
     let acked =
         |attempt: &&history::Attempt| matches!(attempt.outcome, history::Outcome::Acked { .. });
     let acked = history.attempts.iter().filter(acked).count();
     Ok(Outcome { violations, acked, ..Outcome::default() })
+}
+
+/// No random fault forks the history, so no node may report a fork.
+fn false_fork_alarms(cluster: &Cluster) -> impl Iterator<Item = Violation> {
+    cluster.nodes().into_iter().filter_map(|node| {
+        let diverged = cluster.process(node)?.threads[0].control.diverged_members();
+        let text = format!("node {} reports a fork with {diverged:?}", node.0);
+        (!diverged.is_empty()).then_some(Violation { rule: "G15", text })
+    })
 }
 
 /// G16: replicas that have applied the same entries hold the same rows.

@@ -93,6 +93,31 @@ pub enum ClusterCommand {
         #[arg(value_name = "HOST:PORT")]
         addr: String,
     },
+    /// Compare the replicas of every slot; exit status 1 unless all are consistent
+    ///
+    /// Each replica hashes its state at the same log index while writes continue. This reads all data on every node.
+    Verify {
+        /// Only the Raft group of this slot; 65535 is the metadata group
+        #[arg(long)]
+        slot: Option<u16>,
+    },
+    /// Let a node on a copied data directory join without waiting for all members
+    ///
+    /// Safe only if the node has not run since the copy was made. An outdated copy can lose acknowledged messages.
+    Confirm {
+        /// ID of the node that receives the request
+        #[arg(value_parser = clap::value_parser!(u16).range(1..=1023))]
+        node: u16,
+    },
+    /// Choose which side of a history fork to keep
+    ///
+    /// Stop the nodes of the other side first. A side with a quorum removes them; a node without one continues as a new
+    /// cluster. No data directory is deleted.
+    ResolveFork {
+        /// ID of the node whose history is kept; it must be the node that receives the request
+        #[arg(long, value_name = "NODE", value_parser = clap::value_parser!(u16).range(1..=1023))]
+        keep: u16,
+    },
     /// Give up a majority that is lost for ever: the node that is asked goes on as a cluster of its own
     ///
     /// What it has counts from then on. Messages that were acknowledged shortly before the loss may be missing, and so

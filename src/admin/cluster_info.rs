@@ -10,6 +10,8 @@ use serde::Deserialize;
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct ClusterInfo {
+    /// The members on the other side of a history fork.
+    pub(super) diverged: Vec<u16>,
     slot_replica_count: usize,
     nodes: Vec<Node>,
     slots: Vec<Slot>,
@@ -126,6 +128,20 @@ impl ClusterInfo {
     /// What must come back before writes are taken again.
     pub(super) fn missing(&self) -> Option<&str> {
         self.missing.as_deref()
+    }
+
+    pub(super) fn slot_ids(&self) -> impl Iterator<Item = u16> {
+        self.slots.iter().map(|slot| slot.id)
+    }
+
+    /// Whether every node holds every slot.
+    pub(super) fn is_fully_replicated(&self) -> bool {
+        self.nodes.len() <= self.slot_replica_count
+    }
+
+    /// Whether the members that are not known to have diverged are a majority.
+    pub(super) fn could_have_quorum(&self) -> bool {
+        2 * self.diverged.len() < self.nodes.len()
     }
 
     pub(super) fn node(&self, id: u64) -> Option<&Node> {

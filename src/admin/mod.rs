@@ -6,6 +6,8 @@
 
 mod args;
 mod cluster_info;
+mod fork;
+mod verify;
 
 use std::io::Write;
 use std::time::Duration;
@@ -144,6 +146,9 @@ impl Server {
                 )?;
                 Ok(())
             }
+            ClusterCommand::Verify { slot } => self.verify(*slot, out, pause),
+            ClusterCommand::Confirm { node } => self.confirm(*node, out),
+            ClusterCommand::ResolveFork { keep } => self.resolve_fork(*keep, out, pause),
             ClusterCommand::Recover { node } => {
                 let body = serde_json::json!({ "node": node }).to_string();
                 let answer = self.ask("POST", "/cluster/recover", &body)?;
@@ -161,6 +166,11 @@ impl Server {
             None => error,
         })?;
         cluster_info.show(out)?;
+        ensure!(
+            cluster_info.diverged.is_empty(),
+            "history fork: nodes {:?} have diverged from this node; see `jindou cluster resolve-fork --help`",
+            cluster_info.diverged
+        );
         if let Some(missing) = cluster_info.missing() {
             bail!("{}", missing.escape_debug());
         }

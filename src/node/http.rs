@@ -13,7 +13,7 @@ use http::StatusCode;
 use jindou_api::{
     Api, ClusterChange, ClusterFigures, ClusterView, Health, Histogram, InstallStep, Io, LogPage,
     LogQuery, Node, PastQuery, PluginAnswer, PluginAsk, PluginCall, PluginReply, Process, Recovery,
-    ReplicaView, Secret, Series, Warning,
+    ReplicaView, Secret, Series, Verification, Warning,
 };
 use jindou_cluster::{AsyncRuntime as _, Runtime};
 use jindou_core::{
@@ -147,6 +147,15 @@ impl Node for ShardNode {
     fn recover(&self) -> LocalBoxFuture<Result<Recovery, String>> {
         let operator = self.operator.clone();
         Box::pin(async move { operator.recover().await })
+    }
+
+    fn verify(&self, slot: SlotId) -> LocalBoxFuture<Result<Option<Verification>, String>> {
+        let operator = self.operator.clone();
+        Box::pin(async move { operator.verify(slot).await })
+    }
+
+    fn diverged_members(&self) -> Vec<NodeId> {
+        self.operator.diverged_members()
     }
 
     fn logs(&self, query: LogQuery) -> LocalBoxFuture<Result<LogPage, String>> {

@@ -18,7 +18,9 @@ mod large_group;
 mod lose;
 mod machines;
 mod moves;
+mod restore;
 #[path = "../support/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the targets that share it use different parts")]
 mod support;
 mod upgrade;
+mod verify;

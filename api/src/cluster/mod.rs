@@ -7,6 +7,7 @@
 
 pub(crate) mod change;
 pub(crate) mod channel_change;
+pub(crate) mod integrity;
 pub(crate) mod logs;
 pub(crate) mod nodes;
 pub(crate) mod slots;
@@ -19,6 +20,7 @@ pub(crate) mod tests;
 
 pub use self::change::next_leader;
 pub(crate) use self::change::{MigrateBody, RecoverBody, ReplaceBody};
+pub use self::integrity::Verification;
 pub use self::logs::{LogEntryView, LogPage, LogQuery};
 pub use self::view::{
     ClusterChange, ClusterView, NodeStatus, NodeView, Recovery, ReplicaRole, ReplicaView, SlotView,

@@ -172,6 +172,9 @@ struct InfoJson<'a> {
     /// Not v2's: what must come back before writes are taken again.
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<&'a str>,
+    /// Not v2's: the members on the other side of a history fork.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    diverged: Vec<u64>,
 }
 
 #[derive(Serialize)]
@@ -261,5 +264,6 @@ pub(crate) async fn info(api: &Api) -> ApiResult {
         nodes,
         slots,
         missing: view.missing.as_deref(),
+        diverged: numbers(&api.node.diverged_members()),
     }))
 }

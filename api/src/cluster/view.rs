@@ -141,6 +141,8 @@ pub enum ClusterChange {
         /// The node that takes.
         to: NodeId,
     },
+    /// This node stops waiting for its peers to confirm its copied data directory.
+    ConfirmDirectory,
     /// A slot chooses its leader anew.
     Elect { slot: SlotId },
     /// A node hands over what it holds, then it is no member any more.

@@ -8,7 +8,10 @@ use super::{
 };
 use crate::{
     audit,
-    cluster::{MigrateBody, RecoverBody, ReplaceBody, change, channel_change, logs, nodes, slots},
+    cluster::{
+        MigrateBody, RecoverBody, ReplaceBody, change, channel_change, integrity, logs, nodes,
+        slots,
+    },
     http::HttpResponse,
     manager::Need::{self, Always},
 };
@@ -68,6 +71,10 @@ routes! { Cluster |api, call|
     Recover = post_both(NODES, "/cluster/recover", "Go on alone: the majority is lost for ever")
         .acts("cluster_recover", audit::cluster)
         .reads::<RecoverBody>(r#"{"node":1001}"#) => change::recover(api, call).await,
+    Confirm = post_both(NODES, "/cluster/nodes/{id}/confirm", "Accept a copied data directory")
+        .with("id=1001") => integrity::confirm(api, call).await,
+    Verify = post_both(NODES, "/cluster/slots/{id}/verify", "Compare the replicas of a slot")
+        .with("id=1") => integrity::verify(api, call).await,
     ChannelStart = post_both(START, "/cluster/channels/{id}/{type}/start", "None: it always runs")
         .with("id=g1&type=2") => channel_change::start_or_stop(call),
     ChannelStop = post_both(STOP, "/cluster/channels/{id}/{type}/stop", "None: it always runs")

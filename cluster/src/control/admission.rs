@@ -25,6 +25,8 @@ pub enum Refused {
     Later(String),
     /// Somebody has to change something; the text says what.
     Stranger(String),
+    /// The two nodes are on different sides of a history fork.
+    Forked(String),
 }
 
 /// Decides. What can be told without knowing the members (another cluster, other slots, a wrong secret, an id in
@@ -82,6 +84,12 @@ pub fn admit(
     if !positions.bears(caller.node, caller.seen) && caller.is_peer {
         return Err(Refused::Later(format!(
             "the disk of node {} does not hold what it held before: its replicas are being set back first",
+            own.node.0
+        )));
+    }
+    if caller.is_peer && !positions.confirm_by(caller.node) {
+        return Err(Refused::Later(format!(
+            "node {} runs on a copied data directory and waits for all members to confirm it",
             own.node.0
         )));
     }

@@ -156,8 +156,7 @@ impl Control {
                 // Before the first hello, which says how far this disk is: others remember that.
                 self.restore_record(record.clone());
                 self.refuse_old_copy(&record).await?;
-                let after_ms = record.ids_until_ms;
-                (after_ms, self.reserve_id_times().await?)
+                self.skip_used_id_times().await?
             }
             None => {
                 let after_ms = self.id_times_of_before();
@@ -188,8 +187,10 @@ impl Control {
         while bootstrap.opened.load(Ordering::Acquire) < self.settings().shard_count {
             self.pause(LOOK_PAUSE).await;
         }
+        self.isolate_if_copied();
         self.begin_anew_if_gone_back().await?;
         self.finish_recovery().await?;
+        self.start_run(self.host().positions().own())?;
         let _ = bootstrap.has_read.set(());
         Ok(())
     }
@@ -213,6 +214,10 @@ impl Control {
     fn restore_record(&self, record: NodeRecord) {
         let positions = self.host().positions();
         positions.restore(record.notes, &record.seen);
+        // A single node has no peer to compare with, and repairing its log resets its position.
+        if record.alone_in.is_none() {
+            positions.restore_spans(&record.spans);
+        }
         positions.set_lives(record.lives);
         positions.resume(record.gone_back);
         self.change_record(|own| *own = record);

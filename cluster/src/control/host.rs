@@ -40,6 +40,8 @@ pub struct Settings {
     pub version: String,
     /// When this node wrote to its disk last before it was started, in Unix ms of its clock of then.
     pub written_ms: Option<i64>,
+    /// Differs between a data directory and a file-level copy of it; `None`: the file system cannot tell.
+    pub directory_id: Option<u64>,
 }
 
 impl Settings {

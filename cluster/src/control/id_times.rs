@@ -20,10 +20,22 @@ impl Control {
         written_ms.map_or(0, |written_ms| (written_ms + RESERVED_MS).max(MESSAGE_EPOCH_MS))
     }
 
+    /// Skips the IDs that an earlier run may have used, even one that a restored or replaced disk has no record of: that
+    /// run reserved up to [`RESERVED_MS`] ahead of an earlier clock. Returns the times between which IDs are generated.
+    pub(super) async fn skip_used_id_times(&self) -> Result<(i64, i64), String> {
+        let recorded_ms = self.record(|record| record.ids_until_ms);
+        let mut after_ms = self.host().now().unix_ms + RESERVED_MS;
+        if after_ms <= recorded_ms {
+            // The clock is behind the record, so all copies of this disk would start at the same ID.
+            after_ms = recorded_ms + i64::from(self.random_u32()?) % MORE_MS;
+        }
+        Ok((after_ms, self.reserve_id_times(after_ms).await?))
+    }
+
     /// Writes down how far ids may go. Returns that time.
-    pub(super) async fn reserve_id_times(&self) -> Result<i64, String> {
+    async fn reserve_id_times(&self, after_ms: i64) -> Result<i64, String> {
         let now = self.host().now();
-        let kept_ms = self.record(|record| record.ids_until_ms).max(MESSAGE_EPOCH_MS);
+        let kept_ms = self.record(|record| record.ids_until_ms).max(MESSAGE_EPOCH_MS).max(after_ms);
         let until_ms = (now.unix_ms + RESERVED_MS).max(kept_ms + MORE_MS);
         self.0.renew_ids_ms.set(now.mono_ms + RENEWAL_MS);
         self.keep_record(|record| record.ids_until_ms = until_ms).await?;
@@ -35,8 +47,8 @@ impl Control {
         let now = self.host().now();
         let is_near = now.unix_ms + RESERVED_MS / 2 > self.record(|record| record.ids_until_ms);
         if is_near || now.mono_ms >= self.0.renew_ids_ms.get() {
-            let until_ms = self.reserve_id_times().await?;
-            self.ask_shards(ControlRequest::IdTimes { until_ms }).await;
+            let until_ms = self.reserve_id_times(0).await?;
+            self.ask_shards(ControlRequest::IdTimes { after_ms: 0, until_ms }).await;
         }
         Ok(())
     }

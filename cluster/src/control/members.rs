@@ -67,18 +67,22 @@ impl Control {
             | ControlRequest::RecoverShard => ControlResponse::refuse(
                 "a node does so when it finds out itself, and not when another wants it",
             ),
-            ControlRequest::Here { .. } if has_secret && !is_proven => {
+            ControlRequest::Here { .. }
+            | ControlRequest::Addresses { .. }
+            | ControlRequest::Verify { .. }
+            | ControlRequest::PauseApply { .. }
+            | ControlRequest::Hash { .. }
+                if has_secret && !is_proven =>
+            {
                 ControlResponse::refuse(format!("node {} has not shown that it is one", from.0))
             }
             ControlRequest::Here { addr } => {
-                let is_news = self.metadata().read(|metadata| {
-                    let known = metadata.nodes.get(&from).map(|member| &member.addr);
-                    known != Some(&addr) || metadata.told.contains_key(&from)
-                });
-                if is_news {
-                    self.metadata().hear_address(from, addr);
-                }
+                self.note_address(from, addr);
                 ControlResponse::Done
+            }
+            ControlRequest::Addresses { addr } => {
+                self.note_address(from, addr);
+                self.known_addresses()
             }
             request => self.answer(request).await,
         }
@@ -94,7 +98,12 @@ impl Control {
             ControlRequest::Introduce { .. } => {
                 ControlResponse::Introduced { own: self.introduction().await }
             }
-            ControlRequest::Here { .. } => ControlResponse::refuse("it is this node itself"),
+            ControlRequest::Addresses { .. } | ControlRequest::Here { .. } => {
+                ControlResponse::refuse("it is this node itself")
+            }
+            ControlRequest::Verify { slot } => self.on_verify(SlotId(slot)).await,
+            ControlRequest::PauseApply { slot } => self.on_pause_apply(SlotId(slot)),
+            ControlRequest::Hash { slot, index } => self.on_hash(SlotId(slot), index).await,
             ControlRequest::Groups => {
                 let now = self.host().now();
                 ControlResponse::Groups {
@@ -114,8 +123,8 @@ impl Control {
                 Ok(()) => ControlResponse::Done,
                 Err(error) => ControlResponse::later(error.to_string()),
             },
-            ControlRequest::IdTimes { until_ms } => {
-                self.host().set_id_times(0, until_ms);
+            ControlRequest::IdTimes { after_ms, until_ms } => {
+                self.host().set_id_times(after_ms, until_ms);
                 ControlResponse::Done
             }
             ControlRequest::Recover => self.recover().await,

@@ -19,10 +19,20 @@ pub enum ControlRequest {
         /// Where its links are accepted.
         addr: String,
     },
+    /// Like [`Self::Here`], and requests the addresses of all members.
+    Addresses { addr: String },
+    /// To the leader of a slot: compare its replicas.
+    Verify { slot: u16 },
+    /// To a replica: stop applying entries until [`Self::Hash`] arrives.
+    PauseApply { slot: u16 },
+    /// To a paused replica: hash the state at this log index.
+    Hash { slot: u16, index: u64 },
     /// To a shard of the own node: your replicas may not vote before they were taken in anew.
     Distrust,
     /// To a shard of the own node: message ids may stand for times up to this.
     IdTimes {
+        /// They skip all times up to this, in Unix ms.
+        after_ms: i64,
         /// In Unix ms.
         until_ms: i64,
     },
@@ -113,6 +123,25 @@ pub enum NodeChange {
 #[serde(tag = "answer", rename_all = "snake_case")]
 pub enum ControlResponse {
     Done,
+    /// To [`ControlRequest::Addresses`].
+    Addresses {
+        nodes: Vec<(u64, String)>,
+    },
+    /// To [`ControlRequest::Verify`]: the hash of each node's replica, or why there is none.
+    Verified {
+        index: u64,
+        hashes: Vec<(u64, Result<String, String>)>,
+    },
+    /// To [`ControlRequest::Verify`]: still in progress; repeat the request.
+    Pending,
+    /// To [`ControlRequest::PauseApply`]: the replica stops at this index.
+    Paused {
+        index: u64,
+    },
+    /// To [`ControlRequest::Hash`], in hexadecimal.
+    Hash {
+        hash: String,
+    },
     /// To [`ControlRequest::Introduce`].
     Introduced {
         /// Whoever answers.

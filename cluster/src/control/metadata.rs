@@ -87,6 +87,8 @@ pub struct Metadata {
     pub expected_id: u64,
     /// Where nodes have said themselves that they are: newer than what group 0 keeps, and not kept.
     pub told: BTreeMap<NodeId, String>,
+    /// Addresses of unreachable nodes that other members have passed on. Not persisted.
+    pub relayed: BTreeMap<NodeId, String>,
 }
 
 impl Metadata {
@@ -127,6 +129,7 @@ impl Metadata {
                 }
                 let Some(node) = node_of(NODE_PREFIX, key) else { return };
                 self.told.remove(&node);
+                self.relayed.remove(&node);
                 if value.is_empty() {
                     self.nodes.remove(&node);
                 } else if let Ok(member) = serde_json::from_slice(value) {
@@ -230,6 +233,15 @@ impl SharedMetadata {
     pub(crate) fn hear_address(&self, node: NodeId, addr: String) {
         self.change(|metadata| {
             metadata.told.insert(node, addr);
+        });
+    }
+
+    /// Another member knows this address of a node.
+    pub(crate) fn relay_address(&self, node: NodeId, addr: String) {
+        self.change(|metadata| {
+            if metadata.nodes.get(&node).is_some_and(|member| member.addr != addr) {
+                metadata.relayed.insert(node, addr);
+            }
         });
     }
 

@@ -17,9 +17,12 @@
     reason = "an answer of any other kind than the one asked for is a fault, whatever kinds there will be"
 )]
 
+mod addresses;
 pub mod admission;
 mod bootstrap;
+mod fork_guard;
 mod founding;
+pub(crate) mod history;
 mod host;
 mod id_times;
 mod join;
@@ -34,8 +37,10 @@ mod plan;
 mod positions;
 mod reconcile;
 mod recovery;
+mod restore;
 #[cfg(test)]
 mod tests;
+pub mod verify;
 
 use std::{
     cell::{Cell, RefCell},
@@ -108,6 +113,7 @@ struct Parts {
     record: RefCell<NodeRecord>,
     /// Held while it is written.
     saving: Mutex<()>,
+    comparisons: verify::Comparisons,
     /// Another node was let into a cluster of this one alone, or is about to be.
     admits: Cell<bool>,
     /// When [`id_times`] are reserved again.
@@ -124,6 +130,7 @@ impl Control {
             common,
             record: RefCell::default(),
             saving: Mutex::new(()),
+            comparisons: RefCell::default(),
             admits: Cell::new(false),
             renew_ids_ms: Cell::new(0),
             is_refused: Cell::new(false),
@@ -201,6 +208,7 @@ impl Control {
         let _saving = self.0.saving.lock().await;
         let mut record = self.record(Clone::clone);
         change(&mut record);
+        record.directory_id = record.directory_id.or(self.settings().directory_id);
         record.notes = self.host().positions().count_note();
         self.groups().save_node_record(&record).await?;
         self.change_record(|own| *own = record);
@@ -220,7 +228,12 @@ impl Control {
         self.groups().set_drained(metadata.drained);
         for (node, member) in metadata.nodes.iter().filter(|(node, _)| **node != own.node) {
             let mut addresses: Vec<String> = Vec::new();
-            let known = [metadata.told.get(node), Some(&member.addr), own.configured_addr(*node)];
+            let known = [
+                metadata.told.get(node),
+                Some(&member.addr),
+                own.configured_addr(*node),
+                metadata.relayed.get(node),
+            ];
             for addr in known.into_iter().flatten() {
                 if !addr.is_empty() && !addresses.contains(addr) {
                     addresses.push(addr.clone());

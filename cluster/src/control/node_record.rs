@@ -7,7 +7,7 @@ use bytes::Bytes;
 use jindou_storage::Outcome;
 use serde::{Deserialize, Serialize};
 
-use super::{founding::Birth, message::Recovered};
+use super::{founding::Birth, history::Span, message::Recovered};
 use crate::groups::Groups;
 
 /// The place of the record in the log lane: no group has this number.
@@ -43,6 +43,12 @@ pub(super) struct NodeRecord {
     pub(super) notes: u64,
     /// How far the disks of other nodes were.
     pub(super) seen: BTreeMap<u64, u64>,
+    /// See [`super::history`].
+    pub(super) spans: Vec<Span>,
+    /// Generated for each new life; `None`: derived from `disk`.
+    pub(super) lineage: Option<u32>,
+    /// The last [`super::Settings::directory_id`] that was known to hold current data.
+    pub(super) directory_id: Option<u64>,
 }
 
 /// What a node needs to go on with a cluster of which it has copied nothing yet.

@@ -19,8 +19,20 @@ use std::{
 use jindou_core::id::NodeId;
 use jindou_storage::LogStorage;
 
+use super::fork_guard::ForkGuard;
+
 /// Bits of a position that count fsynced writes.
 const WRITTEN_BITS: u32 = 40;
+
+/// The life that a position belongs to.
+pub(super) fn life_of(position: u64) -> u64 {
+    position >> WRITTEN_BITS
+}
+
+/// The position before the first one of a life.
+pub(super) fn start_of(life: u64) -> u64 {
+    life << WRITTEN_BITS
+}
 
 /// A node view: links ask and tell it on every shard.
 pub struct Positions {
@@ -37,6 +49,7 @@ pub struct Positions {
     accuser: AtomicU64,
     /// What another node has seen of this one's disk, and this one's disk does not know of; 0: nothing.
     ahead: AtomicU64,
+    pub(super) guard: ForkGuard,
 }
 
 impl fmt::Debug for Positions {
@@ -56,6 +69,7 @@ impl Positions {
             seen: Mutex::default(),
             accuser: AtomicU64::new(0),
             ahead: AtomicU64::new(0),
+            guard: ForkGuard::default(),
         }
     }
 
@@ -101,9 +115,14 @@ impl Positions {
         if own == 0 || seen <= own {
             return true;
         }
+        self.note_rollback(from, seen);
+        false
+    }
+
+    /// Another node knows of a position that this disk has lost.
+    pub(super) fn note_rollback(&self, from: NodeId, seen: u64) {
         self.accuser.store(from.0, Ordering::Release);
         self.ahead.fetch_max(seen, Ordering::AcqRel);
-        false
     }
 
     /// This node was stopped while it set its replicas back.
@@ -159,7 +178,7 @@ impl Positions {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
     use bytes::Bytes;
@@ -168,7 +187,7 @@ mod tests {
 
     use super::*;
 
-    fn write(log: &MemoryLog, count: u64) {
+    pub(in crate::control) fn write(log: &MemoryLog, count: u64) {
         let (sender, _receiver) = completions(ShardId(0), Arc::new(|| {}));
         for index in 0..count {
             log.save_vote(1, Bytes::from_static(b"vote"), sender.done(index));

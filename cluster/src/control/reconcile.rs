@@ -5,7 +5,7 @@ use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
 use futures::{
     FutureExt as _,
-    future::{Either, LocalBoxFuture, join_all, select},
+    future::{Either, LocalBoxFuture, join, join_all, select},
 };
 use jindou_core::{
     effect::Place,
@@ -41,7 +41,8 @@ impl Control {
     /// # Errors
     /// The node must end: its disk is of no use.
     pub fn reconcile(&self) -> LocalBoxFuture<'_, Result<(), String>> {
-        let both = select(Box::pin(self.watch()), Box::pin(self.keep_cluster()));
+        let upkeep = join(self.keep_cluster(), self.discover_addresses());
+        let both = select(Box::pin(self.watch()), Box::pin(upkeep));
         Box::pin(both.map(|ended| match ended {
             Either::Left((Err(reason), _)) => Err(reason),
             Either::Left((Ok(()), _)) | Either::Right(_) => Ok(()),
@@ -128,6 +129,10 @@ impl Control {
         });
         if is_known {
             return (false, None);
+        }
+        // A peer forgets a reported address when it applies an older entry of this node.
+        for (node, _) in self.host().peers().into_iter().filter(|(_, is_up)| *is_up) {
+            self.greet(node);
         }
         let entries = self.entry_count().await;
         match self.answer(self.join_request(false, entries)).await {

@@ -1,5 +1,7 @@
 //! What a node does about a disk that has gone back, and about a majority that is lost for ever.
 
+use std::collections::BTreeSet;
+
 use futures::future::join_all;
 use jindou_core::{
     effect::Place,
@@ -13,6 +15,7 @@ use super::{
     message::{ControlRequest, ControlResponse, Recovered},
     metadata::node_keys,
     node_record::Recovering,
+    positions::start_of,
 };
 use crate::{CLUSTER_SLOT, placement};
 
@@ -63,6 +66,7 @@ impl Control {
             })
             .await;
         }
+        self.track_confirmation().await;
         self.forget_beginnings().await;
         self.note_positions().await;
         if let Err(reason) = self.renew_id_times().await {
@@ -95,9 +99,14 @@ impl Control {
 
     /// Writes down how far the disks of other nodes are.
     pub(super) async fn note_positions(&self) {
-        let noted = self.record(|record| self.host().positions().news(&record.seen));
-        if let Some(seen) = noted {
-            self.keep(|record| record.seen = seen).await;
+        let positions = self.host().positions();
+        let (seen, spans) = (self.record(|record| positions.news(&record.seen)), positions.spans());
+        if seen.is_some() || self.record(|record| record.spans != spans) {
+            self.keep(|record| {
+                record.seen.extend(seen.unwrap_or_default());
+                record.spans = spans;
+            })
+            .await;
         }
     }
 
@@ -142,11 +151,18 @@ impl Control {
                 }
             }
         }
+        let (after_ms, until_ms) = self.skip_used_id_times().await?;
+        self.ask_shards(ControlRequest::IdTimes { after_ms, until_ms }).await;
+        let lineage = self.random_u32()?;
         self.keep_record(|record| {
             (record.lives, record.gone_back, record.founding) = (lives, 0, None);
+            record.lineage = Some(lineage);
         })
         .await?;
+        self.start_run(start_of(lives))?;
         positions.set_lives(lives);
+        // Replicas without a vote are safe, however old the copy is.
+        positions.set_unconfirmed(BTreeSet::new());
         Ok(())
     }
 
@@ -204,6 +220,7 @@ impl Control {
             .await?;
         self.metadata().pin(cluster_id, own.node);
         self.follow_metadata();
+        self.host().positions().set_unconfirmed(BTreeSet::new());
         Ok(())
     }
 
@@ -258,7 +275,7 @@ impl Control {
         }
     }
 
-    async fn keep(&self, change: impl FnOnce(&mut super::node_record::NodeRecord)) {
+    pub(super) async fn keep(&self, change: impl FnOnce(&mut super::node_record::NodeRecord)) {
         if let Err(reason) = self.keep_record(change).await {
             tracing::warn!("what this node keeps of itself can't be written: {reason}");
         }

@@ -19,5 +19,6 @@ pub(super) fn settings(node: u64) -> Settings {
         format: 1,
         version: "0.0.0".into(),
         written_ms: None,
+        directory_id: None,
     }
 }

@@ -20,7 +20,7 @@ use super::{
     frame::{Frame, FrameError},
     fuse::Fuse,
     greet::{Greeted, Greeting},
-    hello::{Challenge, Hello, Prover, Purpose, is_proof, prove},
+    hello::{Challenge, Hello, Prover, Purpose, history_in, is_proof, prove, with_history},
     identity::{Held, HelloInfo, in_use},
     wire::{Reading, Traffic, Wire, WireError},
 };
@@ -190,10 +190,10 @@ impl Inner {
         let (info, size_max) = (&accepted.info, self.settings.body_size_max());
         let is_member = info.purpose == Purpose::Bundle;
         match frame {
-            Frame::Ping { time_ms, disk } => {
+            Frame::Ping { time_ms, disk, run } => {
                 if is_member {
                     self.inbound.heard(info.node, self.now_ms());
-                    self.identity.gatekeeper().see_disk(info.node, disk);
+                    self.identity.gatekeeper().see_disk(info.node, disk, run);
                 }
                 Accepted::respond(&accepted.wire, &Frame::Pong(time_ms), size_max);
             }
@@ -359,10 +359,11 @@ async fn welcome(
         proof: common.map(|_| [0; 32]),
         disks: inner.disks(Some(side.node)),
     };
-    let mut sent = Bytes::from(challenge.encode());
+    let history = inner.identity.history(hello.purpose);
+    let mut sent = with_history(challenge.encode(), &history);
     if let Some(secret) = common {
         challenge.proof = Some(prove(secret.bytes(), Prover::Acceptor, got, &sent));
-        sent = Bytes::from(challenge.encode());
+        sent = with_history(challenge.encode(), &history);
     }
     wire.queue(&Frame::Challenge(sent.clone()))?;
     let proof = match wire.read_frame(reading).await? {
@@ -388,7 +389,7 @@ async fn welcome(
         disks: hello.disks,
         address,
     };
-    inner.identity.gatekeeper().admit(&info)?;
+    inner.identity.admit(&info, history_in(got, hello.encode().len()))?;
     let held = inner.identity.hold(&info)?;
     Ok((info, held))
 }

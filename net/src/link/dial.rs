@@ -23,7 +23,7 @@ use super::{
     fuse::Fuse,
     hello::{
         Challenge, Disks, Hello, Prover, Purpose, Side, VERSION_FRAGMENTS, VERSION_MAX,
-        VERSION_MIN, is_proof, prove,
+        VERSION_MIN, history_in, is_proof, prove, with_history,
     },
     identity::{Arrival, HelloInfo},
     tls::{Session, TlsFault, peer_name},
@@ -260,7 +260,7 @@ async fn say_hello(
         side: inner.side(secret.is_some()),
         disks: inner.disks(dial.expected),
     };
-    let sent = Bytes::from(hello.encode());
+    let sent = with_history(hello.encode(), &inner.identity.history(dial.purpose));
     wire.queue(&Frame::Hello(sent.clone())).map_err(failed)?;
     let got = match wire.read_frame(reading).await.map_err(failed)? {
         Frame::Challenge(body) => body,
@@ -312,7 +312,7 @@ async fn say_hello(
         })
     });
     let verdict = verdict.and_then(|()| match dial.purpose {
-        Purpose::Bundle => inner.identity.gatekeeper().admit(&info),
+        Purpose::Bundle => inner.identity.admit(&info, history_in(&got, challenge.encode().len())),
         Purpose::Control => Ok(()),
     });
     if let Err(refusal) = verdict {

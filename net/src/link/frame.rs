@@ -9,7 +9,7 @@
 //! | Hello, Proof | dialer | see [`super::hello`] |
 //! | Challenge, Welcome | acceptor | see [`super::hello`] |
 //! | Refusal | either | code u8, text |
-//! | Ping | dialer | the dialer's clock u64, how far its disk is u64 (older releases leave it out) |
+//! | Ping | dialer | the dialer's clock u64, how far its disk is u64, its run 2 × u64 (older releases leave these out) |
 //! | Pong | acceptor | what the ping held |
 //! | RaftRequest, ControlRequest | dialer | id u64, (group u16,) bytes |
 //! | RaftResponse, ControlResponse | acceptor | the request's id u64, bytes |
@@ -67,6 +67,8 @@ pub enum Frame {
         time_ms: u64,
         /// How far its disk is; 0: it does not say.
         disk: u64,
+        /// See [`super::Gatekeeper::run`].
+        run: [u64; 2],
     },
     /// Yes.
     Pong(u64),
@@ -165,6 +167,7 @@ impl Frame {
             Kind::Ping => Self::Ping {
                 time_ms: take_u64(&mut body).ok_or(short)?,
                 disk: take_u64(&mut body).unwrap_or(0),
+                run: std::array::from_fn(|_| take_u64(&mut body).unwrap_or(0)),
             },
             Kind::Pong => Self::Pong(take_u64(&mut body).ok_or(short)?),
             Kind::RaftRequest => {
@@ -198,9 +201,10 @@ impl Frame {
                 out.extend_from_slice(bytes);
             }
             Self::Refusal(refusal) => refusal.encode(out),
-            Self::Ping { time_ms, disk } => {
+            Self::Ping { time_ms, disk, run } => {
                 out.extend_from_slice(&time_ms.to_le_bytes());
                 out.extend_from_slice(&disk.to_le_bytes());
+                out.extend(run.iter().flat_map(|word| word.to_le_bytes()));
             }
             Self::Pong(time_ms) => out.extend_from_slice(&time_ms.to_le_bytes()),
             Self::RaftRequest { id, group, body } => {
@@ -376,7 +380,7 @@ mod tests {
             Frame::Proof(Bytes::new()),
             Frame::Welcome,
             Frame::Refusal(Refusal::new(RefusalCode::NotMember, "let it join first")),
-            Frame::Ping { time_ms: u64::MAX, disk: 7 },
+            Frame::Ping { time_ms: u64::MAX, disk: 7, run: [8, 9] },
             Frame::Pong(3),
             Frame::Fragment { stream: 1, bytes: body.clone() },
             Frame::RaftRequest { id: 9, group: 513, body: body.clone() },
@@ -398,7 +402,7 @@ mod tests {
     #[test]
     fn a_ping_of_the_first_release_says_nothing_of_disks() {
         let bytes = Bytes::from_static(&[6, 5, 0, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(Frame::decode(bytes), Ok(Frame::Ping { time_ms: 5, disk: 0 }));
+        assert_eq!(Frame::decode(bytes), Ok(Frame::Ping { time_ms: 5, disk: 0, run: [0; 2] }));
     }
 
     #[test]

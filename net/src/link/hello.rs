@@ -13,6 +13,7 @@
 //! asked for. Fields are only ever added at the end, and readers skip what they do not know: so
 //! every version can read the hello of every other, and the lower of both is spoken.
 
+use bytes::Bytes;
 use hmac::{Hmac, Mac};
 use jindou_core::id::NodeId;
 use sha2::Sha256;
@@ -330,6 +331,21 @@ impl Challenge {
     }
 }
 
+/// Appends the history field ([`super::Gatekeeper::history`]) to an encoded hello or challenge: size u16, bytes.
+pub(crate) fn with_history(mut body: Vec<u8>, history: &[u8]) -> Bytes {
+    if let Ok(size) = u16::try_from(history.len()) {
+        body.extend_from_slice(&size.to_le_bytes());
+        body.extend_from_slice(history);
+    }
+    body.into()
+}
+
+/// The history field after the fixed fields of a body. Older releases send none.
+pub(crate) fn history_in(body: &[u8], fixed_size: usize) -> &[u8] {
+    let mut fields = Fields(body.get(fixed_size..).unwrap_or_default());
+    fields.u16().and_then(|size| fields.0.get(..usize::from(size))).unwrap_or_default()
+}
+
 /// Which side proves.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Prover {
@@ -441,6 +457,15 @@ mod tests {
         for size in 0..OLD_SIZE {
             assert_eq!(Hello::decode(&bytes[..size]), None);
         }
+    }
+
+    #[test]
+    fn history_is_optional_and_leaves_room_for_later_fields() {
+        let fixed_size = hello().encode().len();
+        let body = with_history(hello().encode(), b"spans");
+        assert_eq!(Hello::decode(&body), Some(hello()));
+        assert_eq!(history_in(&[&body[..], b"more"].concat(), fixed_size), b"spans");
+        assert!((0..body.len()).all(|size| history_in(&body[..size], fixed_size).is_empty()));
     }
 
     #[test]

@@ -103,7 +103,22 @@ pub trait Gatekeeper: Send + Sync {
     fn see_slot_count(&self, _slot_count: Option<u16>, _is_fixed: bool) {}
 
     /// A member says how far its disk is.
-    fn see_disk(&self, _node: NodeId, _at: u64) {}
+    fn see_disk(&self, _node: NodeId, _at: u64, _run: [u64; 2]) {}
+
+    /// Identifies the process that writes this node's disk. Pings carry it to [`Self::see_disk`]. Zeros: unknown.
+    fn run(&self) -> [u64; 2] {
+        [0; 2]
+    }
+
+    /// At most 3,500 opaque bytes that a handshake carries to the peer's [`Self::merge_history`].
+    fn history(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    /// Whether an authenticated member shares this node's history. Called before [`Self::admit`].
+    fn merge_history(&self, _node: NodeId, _history: &[u8]) -> Result<(), Refusal> {
+        Ok(())
+    }
 }
 
 /// A socket on which a hello came.
@@ -211,6 +226,21 @@ impl Identity {
 
     pub(crate) fn gatekeeper(&self) -> &dyn Gatekeeper {
         self.gatekeeper.as_ref()
+    }
+
+    /// The history to send in a handshake.
+    pub(crate) fn history(&self, purpose: Purpose) -> Vec<u8> {
+        if purpose == Purpose::Bundle { self.gatekeeper.history() } else { Vec::new() }
+    }
+
+    /// Has the gatekeeper decide on a link.
+    pub(crate) fn admit(&self, hello: &HelloInfo, history: &[u8]) -> Result<(), Refusal> {
+        let is_member =
+            hello.is_proven && hello.cluster_id != 0 && hello.cluster_id == self.cluster_id();
+        if is_member && hello.purpose == Purpose::Bundle {
+            self.gatekeeper.merge_history(hello.node, history)?;
+        }
+        self.gatekeeper.admit(hello)
     }
 
     /// 32 bytes that nobody can foresee and that never come again.

@@ -347,11 +347,12 @@ impl Inner {
     pub(crate) fn ping(self: &Rc<Self>, bundle: &Rc<Bundle>) {
         let now_ms = self.now_ms();
         let disk = self.identity.gatekeeper().disk();
+        let run = self.identity.gatekeeper().run();
         bundle.pinged.set(Some((now_ms, Instant::now())));
         let round = bundle.rounds.replace(bundle.rounds.get() + 1);
         let is_for_all = round.is_multiple_of(DISTANT_ROUNDS);
         for link in bundle.links.iter().filter(|link| link.is_close || is_for_all) {
-            if let Err(error) = link.wire.queue(&Frame::Ping { time_ms: now_ms, disk }) {
+            if let Err(error) = link.wire.queue(&Frame::Ping { time_ms: now_ms, disk, run }) {
                 self.reset(bundle, &error.to_string());
                 return;
             }

@@ -130,7 +130,7 @@ fn a_dialler_that_falls_silent_loses_its_link() {
         let a = plan.start();
         let mut actor = Actor::enter(a.address, &hello(2, 5));
         for time in 0..8 {
-            actor.say(&Frame::Ping { time_ms: time, disk: 0 });
+            actor.say(&Frame::Ping { time_ms: time, disk: 0, run: [0; 2] });
             assert_eq!(actor.hear(), Some(Frame::Pong(time)));
             pause(100);
         }
@@ -284,7 +284,7 @@ fn what_a_new_incarnation_sends_comes_after_the_word_that_it_is_up() {
         a.dial(2, listener.local_addr().unwrap());
         let mut sender = Actor::enter(a.address, &hello(2, 5));
         sender.say(&Frame::Envelopes(Bytes::from(vec![0; 8])));
-        sender.say(&Frame::Ping { time_ms: 1, disk: 0 });
+        sender.say(&Frame::Ping { time_ms: 1, disk: 0, run: [0; 2] });
         assert_eq!(sender.hear(), Some(Frame::Pong(1)));
         sender.say(&Frame::Envelopes(Bytes::from(vec![0; 16])));
         let _actor = Actor::accept(&listener, side(2, 5));

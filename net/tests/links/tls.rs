@@ -370,7 +370,7 @@ fn garbage_after_the_handshake_closes_that_link_only() {
             accepted(1);
         }
         let mut stream = enter(&authority, a.address, &hello(2, 5));
-        say(&mut stream, &Frame::Ping { time_ms: 5, disk: 0 });
+        say(&mut stream, &Frame::Ping { time_ms: 5, disk: 0, run: [0; 2] });
         let mut reader = FrameReader::new(1 << 24);
         assert_eq!(hear(&mut stream, &mut reader), Some(Frame::Pong(5)));
         stream.write_all(&((1 << 20) + 1_u32).to_le_bytes()).unwrap();

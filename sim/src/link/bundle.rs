@@ -292,8 +292,9 @@ impl Shard {
     fn ping(&self, node: NodeId) {
         let links = self.peers.borrow().get(&node).map(|peer| peer.links.clone());
         let disk = self.gate.as_ref().map_or(0, |gate| gate.positions.own());
+        let run = self.gate.as_ref().map_or([0; 2], |gate| gate.positions.run());
         for link in links.unwrap_or_default() {
-            link.send(true, Frame::Ping(now_ms(), disk));
+            link.send(true, Frame::Ping(now_ms(), disk, run));
         }
     }
 

@@ -43,7 +43,7 @@ pub(super) enum Frame {
     },
     Envelope(Bytes, Handling),
     /// With the position of the dialler's disk.
-    Ping(u64, u64),
+    Ping(u64, u64, [u64; 2]),
     Pong(u64),
 }
 
@@ -268,10 +268,11 @@ impl Link {
                     self.held.borrow_mut().push(body);
                 }
             }
-            Frame::Ping(sent_ms, disk) => {
+            Frame::Ping(sent_ms, disk, run) => {
                 shard.inbound.heard(from, now_ms());
                 if let Some(gate) = &shard.gate {
                     gate.positions.see(from, disk);
+                    gate.positions.see_run(from, run, disk);
                 }
                 self.send(false, Frame::Pong(sent_ms));
             }

@@ -51,10 +51,12 @@ impl Gate {
         }
         let judge = |host: &Self, guest: &Self, cluster_id: u64| {
             let (guest_node, node) = (guest.common.settings.node, host.common.settings.node);
-            let seen = match planted {
-                Some(Planted::OldDiskVotes | Planted::BlankVotes) => 0,
-                _ => guest.positions.seen_of(node),
-            };
+            let is_blind = matches!(planted, Some(Planted::OldDiskVotes | Planted::BlankVotes));
+            let seen = if is_blind { 0 } else { guest.positions.seen_of(node) };
+            if is_peer && is_proven && own_id == other_id && !is_blind {
+                let merged = host.positions.merge_history(guest_node, &guest.positions.history());
+                merged.map_err(|refused| format!("{refused:?}"))?;
+            }
             let caller = Caller { node: guest_node, cluster_id, is_proven, is_peer, seen };
             let (settings, metadata) = (&host.common.settings, &host.common.metadata);
             let judged =

@@ -26,12 +26,21 @@ impl Gatekeeper for Gate {
             seen: hello.disks.other,
         };
         let Common { settings, metadata, .. } = &*self.common;
-        metadata.read(|metadata| admit(settings, metadata, &self.positions, &caller)).map_err(
-            |refused| match refused {
-                Refused::Later(text) => Refusal::new(RefusalCode::Later, text),
-                Refused::Stranger(text) => Refusal::new(RefusalCode::NotMember, text),
-            },
-        )
+        metadata
+            .read(|metadata| admit(settings, metadata, &self.positions, &caller))
+            .map_err(refusal)
+    }
+
+    fn history(&self) -> Vec<u8> {
+        self.positions.history()
+    }
+
+    fn merge_history(&self, node: NodeId, history: &[u8]) -> Result<(), Refusal> {
+        self.positions.merge_history(node, history).map_err(refusal)
+    }
+
+    fn run(&self) -> [u64; 2] {
+        self.positions.run()
     }
 
     fn missed_by(&self, node: NodeId, cluster_id: u64) {
@@ -54,7 +63,16 @@ impl Gatekeeper for Gate {
         self.positions.seen_of(node)
     }
 
-    fn see_disk(&self, node: NodeId, at: u64) {
+    fn see_disk(&self, node: NodeId, at: u64, run: [u64; 2]) {
         self.positions.see(node, at);
+        self.positions.see_run(node, run, at);
+    }
+}
+
+fn refusal(refused: Refused) -> Refusal {
+    match refused {
+        Refused::Later(text) => Refusal::new(RefusalCode::Later, text),
+        Refused::Stranger(text) => Refusal::new(RefusalCode::NotMember, text),
+        Refused::Forked(text) => Refusal::new(RefusalCode::Cluster, text),
     }
 }

@@ -13,6 +13,7 @@ mod figures;
 mod gate;
 mod host;
 mod inbound;
+mod integrity;
 mod logs;
 mod mailbox;
 mod operator;
@@ -24,6 +25,7 @@ use std::{
     net::TcpListener,
     rc::Rc,
     sync::Arc,
+    time::UNIX_EPOCH,
 };
 
 use anyhow::Context as _;
@@ -72,6 +74,7 @@ impl ClusterParts {
         descriptors: Descriptors,
     ) -> anyhow::Result<Self> {
         settings.control.written_ms = storage.written_ms();
+        settings.control.directory_id = directory_id(storage);
         let common = Arc::new(Common::new(settings.control.clone()));
         let positions = Arc::new(Positions::new(storage.log()));
         let slots = settings.slots;
@@ -150,4 +153,10 @@ impl ClusterParts {
         });
         (control, host)
     }
+}
+
+/// The birth time of the log directory. Copying tools cannot preserve it; renames, remounts and `chown` do.
+fn directory_id(storage: &Storage) -> Option<u64> {
+    let created = storage.dir().log().metadata().ok()?.created().ok()?;
+    u64::try_from(created.duration_since(UNIX_EPOCH).ok()?.as_nanos()).ok()
 }

@@ -173,6 +173,7 @@ impl Operator {
         let (node, change) = match change {
             ClusterChange::Migrate { slot, from, to } => return self.migrate(slot, from, to).await,
             ClusterChange::Elect { slot } => return self.elect(slot).await,
+            ClusterChange::ConfirmDirectory => return self.control.confirm_directory(),
             ClusterChange::Remove { node } => (node, NodeChange::Leave),
             ClusterChange::Keep { node } => (node, NodeChange::Stay),
             ClusterChange::Drain { node } => (node, NodeChange::Drain),

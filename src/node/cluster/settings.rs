@@ -66,6 +66,7 @@ impl ClusterSettings {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             // Known when the disk is open.
             written_ms: None,
+            directory_id: None,
         };
         Ok(Self {
             control,

@@ -1,0 +1,141 @@
+//! Compares the replicas of a slot at one log index (G16).
+//!
+//! The leader pauses applying on its followers, picks the highest index that any replica has reached, and has each hash
+//! its state there. Followers keep acknowledging appends and the leader does not wait for them, so writes continue.
+
+use std::{cell::RefCell, collections::BTreeMap, time::Duration};
+
+use futures::{
+    FutureExt as _,
+    future::{LocalBoxFuture, Shared, join_all},
+};
+use jindou_core::{
+    effect::Place,
+    id::{NodeId, SlotId},
+};
+use openraft::AsyncRuntime as _;
+
+use super::{
+    Control, LOOK_MAX,
+    message::{ControlRequest, ControlResponse},
+};
+use crate::Runtime;
+
+/// After this time a request gets [`ControlResponse::Pending`]. Repeating it joins the same comparison.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// A hash reads the whole slot. If the node fails, its link ends the wait at once.
+const HASH_TIMEOUT: Duration = Duration::from_hours(6);
+
+/// The comparisons in progress on a shard: at most one for each slot.
+pub(super) type Comparisons =
+    RefCell<BTreeMap<SlotId, Shared<LocalBoxFuture<'static, ControlResponse>>>>;
+
+impl Control {
+    /// Has the leader of a slot compare its replicas.
+    pub fn verify(&self, slot: SlotId) -> LocalBoxFuture<'_, ControlResponse> {
+        Box::pin(async move {
+            let Some(leader) = self.host().router().leader(slot) else {
+                return ControlResponse::later("the slot has no leader");
+            };
+            let request = ControlRequest::Verify { slot: slot.0 };
+            self.ask(leader, Place::Slot(slot), request, RESPONSE_TIMEOUT + LOOK_MAX * 5).await
+        })
+    }
+
+    pub(super) async fn on_verify(&self, slot: SlotId) -> ControlResponse {
+        let start = || {
+            let control = self.clone();
+            let comparison = async move {
+                let response = control.compare_replicas(slot).await;
+                control.0.comparisons.borrow_mut().remove(&slot);
+                response
+            };
+            let comparison = comparison.boxed_local().shared();
+            drop(Runtime::spawn(comparison.clone()));
+            comparison
+        };
+        let comparison = self.0.comparisons.borrow_mut().entry(slot).or_insert_with(start).clone();
+        Runtime::timeout(RESPONSE_TIMEOUT, comparison).await.unwrap_or(ControlResponse::Pending)
+    }
+
+    async fn compare_replicas(&self, slot: SlotId) -> ControlResponse {
+        let Some(status) = self.groups().status(slot).filter(|status| status.leading) else {
+            return ControlResponse::later("the leader of the slot is changing");
+        };
+        let own = self.settings().node;
+        let mut nodes: Vec<_> = status.members.into_keys().filter(|node| *node != own).collect();
+        if nodes.is_empty() {
+            // There is nothing to compare, but reading every row verifies its checksum.
+            let hashes = vec![(own.0, self.groups().hash_now(slot).await.map(hex))];
+            return ControlResponse::Verified { index: status.applied.unwrap_or(0), hashes };
+        }
+        let (mut index, mut hashes) = (0, Vec::new());
+        // The first round finds unresponsive nodes, so that no paused replica waits for one.
+        for request in [ControlRequest::Groups, ControlRequest::PauseApply { slot: slot.0 }] {
+            for (node, response) in self.ask_replicas(&nodes, slot, &request, LOOK_MAX).await {
+                match response {
+                    ControlResponse::Groups { .. } => {}
+                    ControlResponse::Paused { index: reached } => index = reached.max(index),
+                    other => {
+                        nodes.retain(|other| *other != node);
+                        hashes.push((node.0, Err(failure(other))));
+                    }
+                }
+            }
+        }
+        // If the replica is gone, its hash reports that.
+        index = index.max(self.groups().pause_apply(slot).unwrap_or(0));
+        nodes.push(own);
+        let request = ControlRequest::Hash { slot: slot.0, index };
+        for (node, response) in self.ask_replicas(&nodes, slot, &request, HASH_TIMEOUT).await {
+            hashes.push(match response {
+                ControlResponse::Hash { hash } => (node.0, Ok(hash)),
+                other => (node.0, Err(failure(other))),
+            });
+        }
+        hashes.sort();
+        let computed = || hashes.iter().filter_map(|(_, hash)| hash.as_ref().ok());
+        if computed().min() != computed().max() {
+            tracing::error!(slot = slot.0, index, ?hashes, "replica state mismatch");
+        }
+        ControlResponse::Verified { index, hashes }
+    }
+
+    async fn ask_replicas(
+        &self,
+        nodes: &[NodeId],
+        slot: SlotId,
+        request: &ControlRequest,
+        timeout: Duration,
+    ) -> Vec<(NodeId, ControlResponse)> {
+        let ask = |node| async move {
+            (node, self.ask(node, Place::Slot(slot), request.clone(), timeout).await)
+        };
+        join_all(nodes.iter().copied().map(ask)).await
+    }
+
+    pub(super) fn on_pause_apply(&self, slot: SlotId) -> ControlResponse {
+        let paused = self.groups().pause_apply(slot);
+        paused.map_or_else(ControlResponse::later, |index| ControlResponse::Paused { index })
+    }
+
+    pub(super) async fn on_hash(&self, slot: SlotId, index: u64) -> ControlResponse {
+        let hashed = self.groups().hash_at(slot, index).await.map(hex);
+        hashed.map_or_else(ControlResponse::later, |hash| ControlResponse::Hash { hash })
+    }
+}
+
+fn hex(hash: u128) -> String {
+    format!("{hash:032x}")
+}
+
+/// The reason in a response that is not the expected one.
+pub fn failure(response: ControlResponse) -> String {
+    match response {
+        ControlResponse::Failed { reason, .. } if reason.contains("unknown variant") => {
+            "the replica runs a release without verification".to_owned()
+        }
+        ControlResponse::Failed { reason, .. } => reason,
+        _ => "unexpected response".to_owned(),
+    }
+}

@@ -1,0 +1,28 @@
+//! Replica verification and fork handling for the HTTP API.
+
+use jindou_api::Verification;
+use jindou_cluster::control::{message::ControlResponse, verify::failure};
+use jindou_core::id::{NodeId, SlotId};
+
+use super::Operator;
+
+impl Operator {
+    /// Compares the replicas of a slot; `None`: still in progress.
+    pub(in crate::node) async fn verify(
+        &self,
+        slot: SlotId,
+    ) -> Result<Option<Verification>, String> {
+        match self.control.verify(slot).await {
+            ControlResponse::Pending => Ok(None),
+            ControlResponse::Verified { index, hashes } => {
+                let hashes = hashes.into_iter().map(|(node, hash)| (NodeId(node), hash)).collect();
+                Ok(Some(Verification { index, hashes }))
+            }
+            other => Err(failure(other)),
+        }
+    }
+
+    pub(in crate::node) fn diverged_members(&self) -> Vec<NodeId> {
+        self.control.diverged_members()
+    }
+}
