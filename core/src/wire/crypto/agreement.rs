@@ -3,7 +3,7 @@
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use base64::{Engine as _, alphabet};
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
-use graviola::{key_agreement::x25519, util::is_cpu_supported};
+use graviola::key_agreement::x25519;
 use md5::{Digest, Md5};
 use x25519_dalek::StaticSecret;
 
@@ -39,6 +39,16 @@ enum Secret {
     #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
     Fast(x25519::StaticPrivateKey),
     Portable(StaticSecret),
+}
+
+/// graviola uses BMI2 without checking for it, and a virtual machine can mask it alone.
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+fn is_cpu_supported() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    if !is_x86_feature_detected!("bmi2") {
+        return false;
+    }
+    graviola::util::is_cpu_supported()
 }
 
 impl Secret {
