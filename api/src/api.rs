@@ -25,6 +25,7 @@ use crate::{
     settings::ApiSettings,
 };
 
+pub(crate) mod cluster_keys;
 mod inside;
 mod origins;
 

@@ -2,9 +2,9 @@
 //! (docs/http-api.md#acts-of-operators). The routes for back ends overwrite all flags.
 
 use jindou_core::{
-    channel_info::{ChannelInfo, kind},
+    channel_info::{ChannelInfo, Flag, kind},
     id::ChannelId,
-    request::{Reply, Request, Target},
+    request::{Failure, Reply, Request, Target},
 };
 
 use crate::{
@@ -21,8 +21,8 @@ body! {
     UserBody { uid: String, }
 }
 
-/// Sets a flag, or takes it away.
-pub(crate) type Change = fn(&mut ChannelInfo);
+/// A flag and its new value.
+pub(crate) type Change = (Flag, bool);
 
 /// The flags of a channel; a user's are those of its personal channel.
 pub(crate) async fn read(api: &Api, channel: ChannelId) -> Result<ChannelInfo, Refusal> {
@@ -55,13 +55,18 @@ pub(crate) async fn of_user(api: &Api, call: &Call, change: Change) -> ApiResult
     write(api, call, ChannelId::new(uid, kind::PERSON), change).await
 }
 
-async fn write(api: &Api, call: &Call, channel: ChannelId, change: Change) -> ApiResult {
+async fn write(api: &Api, call: &Call, channel: ChannelId, (flag, value): Change) -> ApiResult {
     if let Some(answer) = plan_act(call) {
         return answer;
     }
-    let mut info = read(api, channel.clone()).await?;
-    change(&mut info);
     let target = Target::Id(channel.id.clone());
+    let request = Request::SetFlag { channel: channel.clone(), flag, value };
+    let reply = api.node.ask(target.clone(), request).await;
+    if reply != Reply::Failed(Failure::Unsupported) {
+        return done(&reply, "");
+    }
+    // During a rolling upgrade, all flags can only be written together.
+    let info = read(api, channel.clone()).await?.with(flag, value);
     let (reset, members) = (false, Vec::new());
     let request = Request::WriteChannel { channel, info: Some(info), reset, members };
     done(&api.node.ask(target, request).await, "")

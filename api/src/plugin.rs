@@ -7,16 +7,16 @@ pub(crate) mod install;
 
 use jindou_core::{
     id::NodeId,
-    request::{ClusterWrite, Reply, Request, Target},
+    request::{Reply, Request, Target},
     shard::CLUSTER_SLOT,
 };
 use serde::Serialize;
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, Call, cluster_keys::Keys},
     json::{Raw, body, to_json},
     plan::plan_act,
-    response::{ApiResult, Refusal, done, value},
+    response::{ApiResult, Refusal, ok, value},
 };
 
 /// What the keys of bindings begin with; uid and plugin follow as a JSON array.
@@ -90,15 +90,8 @@ impl Api {
     }
 }
 
-async fn write(api: &Api, key: String, value: Vec<u8>) -> ApiResult {
-    let entries = vec![ClusterWrite { key, value, if_absent: false }];
-    let request = Request::WriteClusterKeys { entries };
-    let reply = api.node.ask(Target::Slot(CLUSTER_SLOT), request).await;
-    done(&reply, "")
-}
-
-/// Reads a body that names a binding, and its key.
-fn read_binding(call: &Call) -> Result<(BindingBody, String), Refusal> {
+/// Reads a body that names a binding, and returns its key.
+fn read_binding(call: &Call) -> Result<String, Refusal> {
     let body: BindingBody = call.read()?;
     if body.plugin_no.is_empty() || body.uid.is_empty() {
         return Err(Refusal::Rule("plugin_no and uid is required"));
@@ -107,37 +100,34 @@ fn read_binding(call: &Call) -> Result<(BindingBody, String), Refusal> {
     if key.len() > KEY_SIZE_MAX {
         return Err(Refusal::TooLong { what: "plugin_no and uid", max: KEY_SIZE_MAX });
     }
-    Ok((body, key))
+    Ok(key)
 }
 
 /// POST /plugin/bind and /user/update_plugin_no.
 pub(crate) async fn bind(api: &Api, call: &Call) -> ApiResult {
-    let (body, key) = read_binding(call)?;
-    let known = read_bindings(api, "").await?;
-    let is_it = |known: &&BindingJson| known.uid == body.uid && known.plugin_no == body.plugin_no;
-    let before = known.iter().find(is_it);
-    if before.is_none() && known.len() >= BINDINGS_MAX {
-        return Err(Refusal::Rule("there are too many users of plugins"));
-    }
-    if let Some(answer) = plan_act(call) {
-        return answer;
-    }
+    let key = read_binding(call)?;
+    let plan = plan_act(call);
     let now_ns = api.node.now().unix_ms.saturating_mul(1_000_000);
-    let times = (before.map_or(now_ns, |before| before.created_at), now_ns);
-    write(api, key, to_json(&times).to_vec()).await
+    let modify = |known: &Keys| {
+        let before = known.get(&key).and_then(|value| binding(&key, value));
+        if before.is_none() && known.len() >= BINDINGS_MAX {
+            return Err(Refusal::Rule("there are too many users of plugins"));
+        }
+        let times = (before.map_or(now_ns, |before| before.created_at), now_ns);
+        Ok(Vec::from_iter(plan.is_none().then(|| (key.clone(), to_json(&times).to_vec()))))
+    };
+    api.update_cluster_keys(KEY_PREFIX, BINDINGS_MAX, modify).await?;
+    plan.unwrap_or_else(|| Ok(ok()))
 }
 
 /// POST /plugin/unbind. What is not bound is no error.
 pub(crate) async fn unbind(api: &Api, call: &Call) -> ApiResult {
-    let (body, key) = read_binding(call)?;
+    let key = read_binding(call)?;
     if let Some(answer) = plan_act(call) {
         return answer;
     }
-    let known = read_bindings(api, &body.uid).await?;
-    if !known.iter().any(|known| known.plugin_no == body.plugin_no) {
-        return done(&Reply::Done, "");
-    }
-    write(api, key, Vec::new()).await
+    api.delete_cluster_key(&key).await?;
+    Ok(ok())
 }
 
 /// GET /plugin/bind: of a user, of a plugin, or all; the newest first.

@@ -91,9 +91,12 @@ impl Refusal {
         match failure {
             Failure::NoLeader => Self::Rule(NO_LEADER),
             Failure::Storage if !storage.is_empty() => Self::Rule(storage),
-            Failure::Timeout | Failure::Busy | Failure::Storage | Failure::TooLarge => {
-                Self::Failed(failure)
-            }
+            Failure::Timeout
+            | Failure::Busy
+            | Failure::Storage
+            | Failure::TooLarge
+            | Failure::Conflict
+            | Failure::Unsupported => Self::Failed(failure),
         }
     }
 

@@ -3,17 +3,17 @@
 
 use futures::future::join_all;
 use jindou_core::{
-    request::{ClusterWrite, Reply, Request, Target},
+    request::{Reply, Request, Target},
     shard::CLUSTER_SLOT,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    api::{Api, Call},
+    api::{Api, Call, cluster_keys::Keys},
     json::{Raw, Verbatim, body, to_json},
     plan::plan_act,
-    response::{ApiResult, Refusal, done, ok, value},
+    response::{ApiResult, Refusal, ok, value},
 };
 
 /// What the keys of testers begin with; what each calls itself follows.
@@ -118,13 +118,6 @@ async fn tester(api: &Api, no: &str) -> Result<Tester, Refusal> {
     known.find(|tester| tester.no == no && !no.is_empty()).ok_or(UNKNOWN)
 }
 
-/// An empty value takes the key away.
-async fn write(api: &Api, no: &str, value: Vec<u8>) -> ApiResult {
-    let entries = vec![ClusterWrite { key: format!("{KEY_PREFIX}{no}"), value, if_absent: false }];
-    let request = Request::WriteClusterKeys { entries };
-    done(&api.node.ask(Target::Slot(CLUSTER_SLOT), request).await, "")
-}
-
 /// POST /stress/add.
 pub(crate) async fn add(api: &Api, call: &Call) -> ApiResult {
     let body: AddBody = call.read()?;
@@ -132,21 +125,25 @@ pub(crate) async fn add(api: &Api, call: &Call) -> ApiResult {
     if let Some(answer) = plan_act(call) {
         return answer;
     }
-    let known = testers(api).await?;
     let server = to_json(&json!({ "server": api.settings.addresses.api_url }));
     let met = ask(api, addr, "/v1/exchange", Some(&server)).await?;
     let no = met.get("id").and_then(Value::as_str).unwrap_or_default();
     if no.is_empty() || no.len() > NAME_SIZE_MAX {
         return Err(failed("the tester has not said who it is".to_owned()));
     }
-    let before = known.iter().find(|tester| tester.no == no);
-    if before.is_none() && known.len() >= TESTERS_MAX {
-        return Err(Refusal::TooMany { what: "testers", max: TESTERS_MAX });
-    }
+    let key = format!("{KEY_PREFIX}{no}");
     let updated_at = api.node.now().unix_ms.saturating_mul(1_000_000);
-    let created_at = before.map_or(updated_at, |before| before.created_at);
-    let tester = Tester { addr: addr.to_owned(), created_at, updated_at, ..Tester::default() };
-    write(api, no, to_json(&tester).to_vec()).await
+    let modify = |known: &Keys| {
+        let before = known.get(&key).and_then(|value| serde_json::from_slice::<Tester>(value).ok());
+        if before.is_none() && known.len() >= TESTERS_MAX {
+            return Err(Refusal::TooMany { what: "testers", max: TESTERS_MAX });
+        }
+        let created_at = before.map_or(updated_at, |before| before.created_at);
+        let tester = Tester { addr: addr.to_owned(), created_at, updated_at, ..Tester::default() };
+        Ok(vec![(key.clone(), to_json(&tester).to_vec())])
+    };
+    api.update_cluster_keys(KEY_PREFIX, TESTERS_MAX, modify).await?;
+    Ok(ok())
 }
 
 /// POST /stress/remove. One that is not there is no error.
@@ -155,10 +152,10 @@ pub(crate) async fn remove(api: &Api, call: &Call) -> ApiResult {
     if let Some(answer) = plan_act(call) {
         return answer;
     }
-    match testers(api).await?.iter().any(|tester| tester.no == body.no) {
-        true => write(api, &body.no, Vec::new()).await,
-        false => Ok(ok()),
+    if body.no.len() <= NAME_SIZE_MAX {
+        api.delete_cluster_key(&format!("{KEY_PREFIX}{}", body.no)).await?;
     }
+    Ok(ok())
 }
 
 /// POST /stress/start.

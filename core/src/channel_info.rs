@@ -2,7 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The flags of a channel (docs/http-api.md#channels). Every write overwrites all of them.
+/// The flags of a channel (docs/http-api.md#channels).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ChannelInfo {
     /// Stored and shown only.
@@ -15,6 +15,26 @@ pub struct ChannelInfo {
     pub send_ban: bool,
     /// Stored and shown only.
     pub allow_stranger: bool,
+}
+
+/// A flag that operators set or clear on its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Flag {
+    Ban,
+    Disband,
+    SendBan,
+}
+
+impl ChannelInfo {
+    /// These flags with one of them changed.
+    #[must_use]
+    pub fn with(self, flag: Flag, value: bool) -> Self {
+        match flag {
+            Flag::Ban => Self { ban: value, ..self },
+            Flag::Disband => Self { disband: value, ..self },
+            Flag::SendBan => Self { send_ban: value, ..self },
+        }
+    }
 }
 
 /// Which list of a channel.

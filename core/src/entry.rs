@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use crate::{
-    channel_info::{ChannelInfo, List, ListChange},
+    channel_info::{ChannelInfo, Flag, List, ListChange},
     id::{ChannelId, Name, OptionalName},
     import::Import,
     message::is_stream,
@@ -16,14 +16,16 @@ use crate::{
 };
 
 mod conversation;
+mod swap;
 mod text;
 
 pub use conversation::{ConversationAction, ConversationChange, DeviceAction, DeviceChange};
+pub use swap::{KeyChange, KeySwap};
 pub use text::{AsCount, AsText, AsTexts, NamedTimes, Shared};
 
 /// The newest format of entries that this release tells others it reads, and so writes. A format adds commands
 /// ([`Command::format`]); leaders write them when all nodes of the cluster read them (decision 0014).
-pub const FORMAT: u8 = 4;
+pub const FORMAT: u8 = 5;
 
 /// Under this key group 0 keeps the format that all nodes read, one byte; without it, the first.
 pub const FORMAT_KEY: &str = "cluster/format";
@@ -293,6 +295,18 @@ pub enum Command {
         /// Under what that one is remembered.
         original: [u8; 16],
     },
+    /// Changes one flag of a channel, which is created if necessary.
+    SetFlag {
+        channel: ChannelId,
+        flag: Flag,
+        value: bool,
+    },
+    /// Compare-and-swap (metadata group only). Unlike under [`Self::Once`], a retry gets the first attempt's outcome.
+    SwapClusterKeys {
+        /// Identifies the request.
+        request: [u8; 16],
+        swap: Box<KeySwap>,
+    },
 }
 
 impl Command {
@@ -323,6 +337,8 @@ impl Command {
             | Self::TellPresence { .. }
             | Self::AppendClusterKey { .. } => 3,
             Self::Changed { .. } => 4,
+            Self::SetFlag { flag: Flag::Ban | Flag::Disband | Flag::SendBan, .. }
+            | Self::SwapClusterKeys { .. } => 5,
             Self::ChangeList { list, change, .. } => list_format(*list, *change),
             Self::ReviseList { list, change, .. } => list_format(*list, *change).max(3),
             Self::Conversation(change) => change.action.format(),

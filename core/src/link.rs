@@ -28,8 +28,11 @@ use crate::{
 pub const VERSION: u8 = 1;
 
 /// What is read beyond the envelopes of the first release. 1: [`Envelope::Missed`]; 2:
-/// [`Envelope::Undelivered`]; 3: [`ShardRequest::JwtLogin`], [`Envelope::SendChanged`]; 4: flow control.
-pub const READS: u64 = 4;
+/// [`Envelope::Undelivered`]; 3: [`ShardRequest::JwtLogin`], [`Envelope::SendChanged`]; 4: flow control;
+/// 5: atomic updates.
+pub const READS: u64 = 5;
+/// The level of [`Request::SetFlag`] and [`Request::SwapClusterKeys`].
+const ATOMIC_UPDATES: u64 = 5;
 /// The level of [`Envelope::Credit`], cached member sets and bulk pushes.
 pub(crate) const FLOW_CONTROL: u64 = 4;
 /// From there on messages are read that a hook has changed.
@@ -174,6 +177,7 @@ fn needed_by_api(request: &Request) -> u64 {
         | Request::Unread { .. }
         | Request::KeepUnread { .. }
         | Request::Untold { .. } => 2,
+        Request::SetFlag { .. } | Request::SwapClusterKeys(_) => ATOMIC_UPDATES,
         Request::Throttled => NODE_LOCAL,
         Request::Scan(scan) => match scan.what {
             ScanOf::List { .. }
@@ -234,6 +238,8 @@ fn needed_by_reply(reply: &Reply) -> u64 {
             | Failure::Busy
             | Failure::Storage
             | Failure::TooLarge => 0,
+            Failure::Conflict => ATOMIC_UPDATES,
+            Failure::Unsupported => NODE_LOCAL,
         },
         Reply::StreamRefused(refusal) => match refusal {
             StreamRefusal::Closed

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, with};
 
 use crate::{
-    channel_info::{ChannelInfo, List, ListChange},
-    entry::{AsCount, AsText, AsTexts, DeviceChange, StreamClaim},
+    channel_info::{ChannelInfo, Flag, List, ListChange},
+    entry::{AsCount, AsText, AsTexts, DeviceChange, KeySwap, StreamClaim},
     id::{ChannelId, ConnId, Name, NodeId, ShardId, SlotId},
     import::Import,
     row::{ConversationEnd, Sought, SummaryQuery},
@@ -316,6 +316,10 @@ pub enum Request {
     },
     /// Each shard of this node → [`Reply::Throttled`].
     Throttled,
+    /// By channel id → [`Reply::Done`], or [`Failure::Unsupported`]. Changes one flag atomically.
+    SetFlag { channel: ChannelId, flag: Flag, value: bool },
+    /// To [`crate::shard::CLUSTER_SLOT`] → [`Reply::Done`], [`Failure::Conflict`] or [`Failure::Unsupported`].
+    SwapClusterKeys(Box<KeySwap>),
 }
 
 /// A key of the cluster's own state and what it becomes.
@@ -356,7 +360,9 @@ impl Request {
                 let of = |s: &StreamKey| 32 + s.channel.id.len() + s.client_msg_no.len();
                 streams.iter().map(of).sum()
             }
+            Self::SwapClusterKeys(swap) => swap.size(),
             Self::Disband { .. }
+            | Self::SetFlag { .. }
             | Self::ClaimStream(_)
             | Self::ReadClaim { .. }
             | Self::ReadList { .. }

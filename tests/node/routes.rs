@@ -1,5 +1,7 @@
 //! Every route of v2.2.5 is on its ports, and no body or query brings a node down.
 
+mod concurrent;
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;

@@ -3,7 +3,7 @@
 use http::{HeaderMap, header::AUTHORIZATION};
 use jindou_core::{
     channel_info::ChannelInfo,
-    request::{Reply, Request},
+    request::{Failure, Reply, Request},
 };
 
 use crate::{
@@ -16,6 +16,7 @@ const BEFORE: ChannelInfo =
 
 fn fixture() -> Fixture {
     Fixture::answers(|_, request| match request {
+        Request::SetFlag { .. } => Reply::Failed(Failure::Unsupported),
         Request::ReadInfo { .. } => Reply::Info(Some(BEFORE)),
         Request::WriteChannel { info: Some(_), reset: false, members, .. }
             if members.is_empty() =>
@@ -33,7 +34,7 @@ fn post(fixture: &Fixture, target: &str, body: &str) -> (u16, String) {
 }
 
 #[test]
-fn one_flag_changes_and_the_others_stay() {
+fn one_flag_changes_and_the_others_stay_during_an_upgrade() {
     let channel = r#"{"channel_id":"g1","channel_type":2}"#;
     let user = r#"{"uid":"u1"}"#;
     for (target, body, id, info) in [

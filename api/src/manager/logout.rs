@@ -8,11 +8,7 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use jindou_core::{
-    entry::LOGOUT_PREFIX,
-    request::{ClusterWrite, Failure, Reply, Request, Target},
-    shard::CLUSTER_SLOT,
-};
+use jindou_core::{entry::LOGOUT_PREFIX, request::Failure};
 use sha2::{Digest as _, Sha256};
 
 use super::{
@@ -20,7 +16,10 @@ use super::{
     jwt::{self, Claims},
 };
 use crate::{
-    api::{Api, Call},
+    api::{
+        Api, Call,
+        cluster_keys::{Keys, Writes},
+    },
     response::{ApiResult, Refusal, ok},
     secret::{Secret, same},
 };
@@ -110,28 +109,29 @@ impl Login {
         ended.token == self.token || (ended.token == ALL && self.issued_s <= ended.ends_s)
     }
 
-    /// What to write so that it has ended, given what is there.
-    fn entries(&self, known: &[(String, Bytes)], now_s: i64) -> Vec<ClusterWrite> {
+    /// The next step towards ending this login; nothing once it has ended.
+    fn writes(&self, known: &Keys, now_s: i64) -> Writes {
+        if known
+            .values()
+            .filter_map(|value| Ended::read(value))
+            .any(|ended| self.is_ended_by(&ended))
+        {
+            return Vec::new();
+        }
         let folder = self.folder();
-        let write = |key, value: String, if_absent| {
-            let value = value.into_bytes();
-            ClusterWrite { key, value, if_absent }
-        };
-        let keys = (0..REMEMBERED_MAX).map(|n| format!("{folder}{n}"));
-        let free = keys.into_iter().find(|key| known.iter().all(|(known, _)| known != key));
-        if let Some(key) = free {
-            // Another one may have taken the place meanwhile.
-            return vec![write(key, format!("{} {}", self.token, self.ends_s), true)];
+        let mut keys = (0..REMEMBERED_MAX).map(|n| format!("{folder}{n}"));
+        if let Some(key) = keys.find(|key| !known.contains_key(key)) {
+            return vec![(key, format!("{} {}", self.token, self.ends_s).into_bytes())];
         }
         let is_over = |value: &Bytes| Ended::read(value).is_none_or(|ended| ended.ends_s <= now_s);
         let numbered = || known.iter().filter(|(key, _)| !key.ends_with(ALL));
         let over = numbered().filter(|(_, value)| is_over(value));
-        let over: Vec<_> = over.map(|(key, _)| write(key.clone(), String::new(), false)).collect();
+        let over: Vec<_> = over.map(|(key, _)| (key.clone(), Vec::new())).collect();
         if !over.is_empty() {
             return over;
         }
-        let all = write(format!("{folder}{ALL}"), format!("{ALL} {now_s}"), false);
-        let gone = numbered().map(|(key, _)| write(key.clone(), String::new(), false));
+        let all = (format!("{folder}{ALL}"), format!("{ALL} {now_s}").into_bytes());
+        let gone = numbered().map(|(key, _)| (key.clone(), Vec::new()));
         [all].into_iter().chain(gone).collect()
     }
 }
@@ -141,20 +141,11 @@ pub(crate) async fn logout(api: &Api, call: &Call) -> ApiResult {
     let Caller::User(login) = &call.caller else {
         return Err(Refusal::Rule("the call shows no log-in that could end"));
     };
-    let to = || Target::Slot(CLUSTER_SLOT);
     let now_s = api.node.now().unix_ms.div_euclid(1000).max(login.issued_s);
     for _ in 0..TRIES_MAX {
-        let request = Request::ReadClusterKeys { prefix: login.folder() };
-        let reply = api.node.ask(to(), request).await;
-        let Reply::ClusterKeys(known) = reply else { return Err(Refusal::by(&reply, "")) };
-        let ended = known.iter().filter_map(|(_, value)| Ended::read(value));
-        if ended.into_iter().any(|ended| login.is_ended_by(&ended)) {
+        let modify = |known: &Keys| Ok(login.writes(known, now_s));
+        if !api.update_cluster_keys(&login.folder(), REMEMBERED_MAX + 1, modify).await? {
             return Ok(ok());
-        }
-        let entries = login.entries(&known, now_s);
-        let reply = api.node.ask(to(), Request::WriteClusterKeys { entries }).await;
-        if reply != Reply::Done {
-            return Err(Refusal::by(&reply, ""));
         }
     }
     Err(Refusal::Failed(Failure::Busy))

@@ -10,7 +10,7 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use jindou_core::{
-    request::{Reply, Request},
+    request::{Failure, Reply, Request},
     scan::{ScanPage, ScanRows},
 };
 use serde_json::{Value, json};
@@ -304,6 +304,8 @@ impl Kept {
                 let found = all.iter().filter(|(key, _)| key.starts_with(prefix));
                 Reply::ClusterKeys(found.map(|(k, v)| (k.clone(), v.clone())).collect())
             }
+            // As during a rolling upgrade.
+            Request::SwapClusterKeys(_) => Reply::Failed(Failure::Unsupported),
             Request::WriteClusterKeys { entries } => {
                 for write in entries {
                     if write.if_absent && self.0.borrow().contains_key(&write.key) {

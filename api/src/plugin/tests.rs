@@ -4,7 +4,7 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 use bytes::Bytes;
 use http::HeaderMap;
-use jindou_core::request::Failure;
+use jindou_core::{entry::KeyChange, request::Failure};
 use serde_json::{Value, json};
 
 use super::*;
@@ -26,9 +26,9 @@ fn keeping(keys: &Keys) -> Fixture {
                 let found = keys.iter().filter(|(key, _)| key.starts_with(prefix));
                 Reply::ClusterKeys(found.map(|(k, v)| (k.clone(), v.clone())).collect())
             }
-            Request::WriteClusterKeys { entries } => {
-                for ClusterWrite { key, value, if_absent } in entries {
-                    assert!(!if_absent);
+            Request::SwapClusterKeys(swap) => {
+                for KeyChange { key, expected, value } in &swap.changes {
+                    assert_eq!(keys.get(key).cloned().unwrap_or_default(), *expected);
                     if value.is_empty() {
                         keys.remove(key);
                     } else {

@@ -1,6 +1,9 @@
 //! What operators do to channels and users. Each has a plan, and is in the audit list.
 
-use jindou_core::channel_info::ListChange::{Add, Remove};
+use jindou_core::channel_info::{
+    Flag,
+    ListChange::{Add, Remove},
+};
 
 use super::{
     Row,
@@ -38,15 +41,15 @@ const fn user(name: &'static str, path: &'static str, summary: &'static str) -> 
 
 routes! { Acts |api, call|
     Ban = channel("channel_ban", "/manager/channel/ban", "Nobody may send to a channel")
-        .reads::<DeleteBody>(CHANNEL) => flag::of_channel(api, call, |info| info.ban = true).await,
+        .reads::<DeleteBody>(CHANNEL) => flag::of_channel(api, call, (Flag::Ban, true)).await,
     Unban = channel("channel_unban", "/manager/channel/unban", "The end of that")
-        .reads::<DeleteBody>(CHANNEL) => flag::of_channel(api, call, |info| info.ban = false).await,
+        .reads::<DeleteBody>(CHANNEL) => flag::of_channel(api, call, (Flag::Ban, false)).await,
     Disband = channel("channel_disband", "/manager/channel/disband", "Disband a channel")
         .reads::<DeleteBody>(CHANNEL)
-        => flag::of_channel(api, call, |info| info.disband = true).await,
+        => flag::of_channel(api, call, (Flag::Disband, true)).await,
     Restore = channel("channel_restore", "/manager/channel/restore", "A disbanded channel is back")
         .reads::<DeleteBody>(CHANNEL)
-        => flag::of_channel(api, call, |info| info.disband = false).await,
+        => flag::of_channel(api, call, (Flag::Disband, false)).await,
     Join = channel("channel_join", "/manager/channel/subscriber_add", "Add members")
         .reads::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_add(api, call).await,
     Leave = channel("channel_leave", "/manager/channel/subscriber_remove", "Remove members")
@@ -60,13 +63,13 @@ routes! { Acts |api, call|
     Disallow = channel("channel_disallow", "/manager/channel/whitelist_remove", "Off the allow list")
         .reads::<ListBody>(UIDS) => list::whitelist(api, call, Remove).await,
     UserBan = user("user_ban", "/manager/user/ban", "A user can't log in")
-        .reads::<UserBody>(USER) => flag::of_user(api, call, |info| info.ban = true).await,
+        .reads::<UserBody>(USER) => flag::of_user(api, call, (Flag::Ban, true)).await,
     UserUnban = user("user_unban", "/manager/user/unban", "The end of that")
-        .reads::<UserBody>(USER) => flag::of_user(api, call, |info| info.ban = false).await,
+        .reads::<UserBody>(USER) => flag::of_user(api, call, (Flag::Ban, false)).await,
     UserMute = user("user_mute", "/manager/user/mute", "A user may not send")
-        .reads::<UserBody>(USER) => flag::of_user(api, call, |info| info.send_ban = true).await,
+        .reads::<UserBody>(USER) => flag::of_user(api, call, (Flag::SendBan, true)).await,
     UserUnmute = user("user_unmute", "/manager/user/unmute", "The end of that")
-        .reads::<UserBody>(USER) => flag::of_user(api, call, |info| info.send_ban = false).await,
+        .reads::<UserBody>(USER) => flag::of_user(api, call, (Flag::SendBan, false)).await,
     UserLogout = user("user_logout", "/manager/user/device_quit", "Log a user's devices out")
         .reads::<DeviceQuitBody>(r#"{"uid":"u1","device_flag":-1}"#)
         => devices::device_quit(api, call).await,

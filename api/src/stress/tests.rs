@@ -8,6 +8,7 @@
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 use bytes::Bytes;
+use jindou_core::entry::KeyChange;
 
 use super::*;
 use crate::testing::{Fixture, seen};
@@ -24,8 +25,8 @@ fn fixture(answers: Vec<(&'static str, Result<String, String>)>) -> Fixture {
                 let found = kept.iter().filter(|(key, _)| key.starts_with(prefix));
                 Reply::ClusterKeys(found.map(|(key, value)| (key.clone(), value.clone())).collect())
             }
-            Request::WriteClusterKeys { entries } => {
-                for ClusterWrite { key, value, .. } in entries {
+            Request::SwapClusterKeys(swap) => {
+                for KeyChange { key, value, .. } in &swap.changes {
                     match value.is_empty() {
                         true => drop(kept.borrow_mut().remove(key)),
                         false => drop(kept.borrow_mut().insert(key.clone(), value.clone().into())),

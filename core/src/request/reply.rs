@@ -42,6 +42,12 @@ pub enum Failure {
     /// The request has more bytes than one command may have; nothing changed.
     #[error("the request is too large")]
     TooLarge,
+    /// A condition of a compare-and-swap did not hold.
+    #[error("conflicting concurrent update")]
+    Conflict,
+    /// The cluster does not write the entry format of this request yet.
+    #[error("not supported until all nodes are upgraded")]
+    Unsupported,
 }
 
 /// The answer to a [`Request`]. A change is committed and applied, in every slot that it touches,

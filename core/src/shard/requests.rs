@@ -61,6 +61,11 @@ impl Shard {
             let homes = shards_of_slots(ctx);
             return ctx.give_reply(token, Reply::Homes(homes));
         }
+        if ctx.format < 5 && is_atomic_update(&request) {
+            // Format 0 is not known yet, which must not trigger the caller's non-atomic fallback.
+            let failure = if ctx.format == 0 { Failure::NoLeader } else { Failure::Unsupported };
+            return ctx.give_reply(token, Reply::Failed(failure));
+        }
         let Some(request) = as_all_read(ctx.format, request) else {
             return ctx.give_reply(token, Reply::Failed(Failure::NoLeader));
         };
@@ -135,7 +140,16 @@ impl Shard {
         {
             return ctx.reply(caller, Reply::Failed(Failure::NoLeader));
         }
+        // The requester learned of the new format first, and retries.
+        if ctx.format < 5 && is_atomic_update(&request) {
+            return ctx.reply(caller, Reply::Failed(Failure::NoLeader));
+        }
         match request {
+            Request::SetFlag { channel, flag, value } => {
+                let id = channel.id.clone();
+                self.propose_for(caller, &id, vec![Command::SetFlag { channel, flag, value }]);
+            }
+            Request::SwapClusterKeys(swap) => self.swap_cluster_keys(caller, swap),
             Request::WriteChannel { channel, info, reset, members } => {
                 self.write_channel(caller, (channel, info), (reset, members));
             }
@@ -306,6 +320,10 @@ impl Shard {
         }
         self.store.user(ctx, uid, || caller.again(request)).map(look)
     }
+}
+
+fn is_atomic_update(request: &Request) -> bool {
+    matches!(request, Request::SetFlag { .. } | Request::SwapClusterKeys(_))
 }
 
 /// Whether what is in memory is the newest there is (G7); else the caller is told.

@@ -1,7 +1,11 @@
 //! Commands of every kind, from bytes.
 
 use jindou_core::{
-    entry::{Command, ConversationAction, ConversationChange, NewMessage, StreamClaim},
+    channel_info::Flag,
+    entry::{
+        Command, ConversationAction, ConversationChange, KeyChange, KeySwap, NewMessage,
+        StreamClaim,
+    },
     stream::StreamAppend,
 };
 
@@ -11,7 +15,7 @@ use crate::{
 };
 
 /// How many kinds [`command`] knows.
-const KINDS: u8 = 28;
+const KINDS: u8 = 30;
 
 /// A command.
 pub(crate) fn command(input: &mut Input<'_>) -> Command {
@@ -89,6 +93,22 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
             read_to: input.number(),
         },
         27 => Command::Changed { original: std::array::from_fn(|_| input.byte()) },
+        28 => Command::SetFlag {
+            channel: input.channel(),
+            flag: match input.byte() % 3 {
+                0 => Flag::Ban,
+                1 => Flag::Disband,
+                _ => Flag::SendBan,
+            },
+            value: input.bit(),
+        },
+        29 => {
+            let [expected, value] = [(); 2].map(|()| vec![1; usize::from(input.byte() % 3)]);
+            let changes =
+                vec![KeyChange { key: format!("key/{}", input.byte() % 4), expected, value }];
+            let swap = KeySwap { changes, prefix: "key/".into(), count_max: input.number() };
+            Command::SwapClusterKeys { request: [input.byte(); 16], swap: Box::new(swap) }
+        }
         _ => Command::Once {
             key: std::array::from_fn(|_| input.byte()),
             count: u32::from(input.byte()),

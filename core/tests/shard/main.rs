@@ -19,6 +19,7 @@ mod nodes;
 #[path = "../world/mod.rs"]
 mod world;
 
+mod atomic_updates;
 mod chat;
 mod cluster;
 mod cluster_commands;

@@ -2,9 +2,9 @@
 
 use super::reads_or_refuses;
 use crate::{
-    entry::Command,
+    entry::{Command, KeySwap},
     request::{ClusterWrite, Reply},
-    shard::{CLUSTER_SLOT, Shard, routing::Caller},
+    shard::{CLUSTER_SLOT, Shard, routing::Caller, slot::digest_of_request},
 };
 
 impl Shard {
@@ -17,6 +17,12 @@ impl Shard {
             }
         };
         let commands: Vec<Command> = entries.into_iter().map(command).collect();
+        self.slots.propose_for(&mut self.ctx, caller, CLUSTER_SLOT, commands);
+    }
+
+    pub(super) fn swap_cluster_keys(&mut self, caller: Caller, swap: Box<KeySwap>) {
+        let request = digest_of_request(caller).to_le_bytes();
+        let commands = vec![Command::SwapClusterKeys { request, swap }];
         self.slots.propose_for(&mut self.ctx, caller, CLUSTER_SLOT, commands);
     }
 

@@ -418,7 +418,9 @@ pub(crate) fn command_size(command: &Command) -> usize {
         Command::TellStatus { item } => 64 + item.len(),
         Command::TellPresence { item, uid, .. } => 80 + item.len() + uid.len(),
         Command::Import(import) => import.size(),
+        Command::SwapClusterKeys { swap, .. } => swap.size(),
         Command::AckFetched { .. }
+        | Command::SetFlag { .. }
         | Command::SetInfo { .. }
         | Command::Disband { .. }
         | Command::NoticesDone { .. }

@@ -80,8 +80,10 @@ impl Slots {
                 Next::Wait => return,
                 Next::Reply(reply) => return ctx.reply(caller, reply),
             }
-            // An import answers with more than a word, and may be repeated.
-            if ctx.format >= 2 && !matches!(last, Command::Import(_)) {
+            // An import answers with more than a word, and may be repeated. A swap deduplicates itself.
+            if ctx.format >= 2
+                && !matches!(last, Command::Import(_) | Command::SwapClusterKeys { .. })
+            {
                 let key = digest_of_request(caller).to_le_bytes();
                 let count = u32::try_from(commands.len() + 1).unwrap_or(u32::MAX);
                 offered.push((Command::Once { key, count }, Waiter::Nobody));

@@ -5,11 +5,13 @@ use bytes::Bytes;
 use super::Gathered;
 use crate::{
     effect::Effect,
+    entry::{KeyChange, KeySwap},
     id::{Name, SlotId},
+    request::Failure,
     row::Row,
     shard::{
         context::Context,
-        slot::{Slots, keys::key_of_system},
+        slot::{Outcome, Slot, Slots, keys::key_of_system},
     },
 };
 
@@ -36,6 +38,30 @@ impl Slots {
         }
         rows.push(Row::ClusterKey { key: key.clone(), value: value.clone() });
         ctx.out.effects.push(Effect::ClusterKey { key, value });
+    }
+
+    /// Evaluates a swap once per request; the deduplication window remembers whether it succeeded.
+    pub(super) fn swap_cluster_keys(
+        &mut self,
+        ctx: &mut Context,
+        slot: SlotId,
+        (request, swap): (u128, KeySwap),
+        rows: &mut Vec<Row>,
+    ) -> Outcome {
+        let outcome =
+            |succeeded| if succeeded { Outcome::Done } else { Outcome::Failed(Failure::Conflict) };
+        let Some(state) = self.by_id.get_mut(&slot) else { return outcome(false) };
+        if let Some((_, succeeded)) = state.dedupe.find(request) {
+            return outcome(succeeded != 0);
+        }
+        let succeeds = conditions_hold(state, &swap);
+        state.dedupe.insert(request, (0, succeeds.into()));
+        if succeeds {
+            for KeyChange { key, value, .. } in swap.changes {
+                self.write_cluster_key(ctx, slot, (key, value.into()), rows);
+            }
+        }
+        outcome(succeeds)
     }
 
     /// A list gets a value, in the place of the oldest if it is full.
@@ -74,4 +100,12 @@ impl Slots {
         }
         gathered.news.systems_changes += 1;
     }
+}
+
+fn conditions_hold(state: &Slot, swap: &KeySwap) -> bool {
+    let current = |key| state.cluster.get(key).map(Bytes::as_ref).unwrap_or_default();
+    let created = swap.changes.iter().filter(|change| change.expected.is_empty()).count();
+    swap.changes.iter().all(|change| current(&change.key) == change.expected)
+        && (created == 0
+            || (state.cluster_keys(&swap.prefix).count() + created) as u64 <= swap.count_max)
 }

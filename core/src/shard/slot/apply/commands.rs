@@ -52,6 +52,11 @@ impl Slots {
             Command::SetInfo { channel, info } => {
                 set_info(store, (channel, info), time_ms, gathered);
             }
+            Command::SetFlag { channel, flag, value } => {
+                let info =
+                    store.loaded_channel(&channel).map(|channel| channel.info().with(flag, value));
+                set_info(store, (channel, info), time_ms, gathered);
+            }
             Command::Disband { channel } => disband(store, &channel, time_ms, rows),
             Command::ChangeList { channel, list, change, uids } => {
                 let change = ((list, change), uids);
@@ -96,6 +101,14 @@ impl Slots {
             }
             Command::WriteClusterKey { key, value } => {
                 self.write_cluster_key(ctx, slot, (key, value.into()), rows);
+            }
+            Command::SwapClusterKeys { request, swap } => {
+                return self.swap_cluster_keys(
+                    ctx,
+                    slot,
+                    (u128::from_le_bytes(request), *swap),
+                    rows,
+                );
             }
             Command::AppendClusterKey { list, value, count_max } => {
                 self.append_cluster_key(ctx, slot, (&list, &value, count_max), rows);

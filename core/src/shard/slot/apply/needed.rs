@@ -51,6 +51,7 @@ fn for_each_row<'a>(commands: &'a [Command], mut f: impl FnMut(Needed<'a>)) {
         match command {
             Command::Message(message) => need_message(message, &mut f),
             Command::SetInfo { channel, .. }
+            | Command::SetFlag { channel, .. }
             | Command::Disband { channel }
             | Command::ChangeList { channel, .. }
             | Command::ReviseList { channel, .. }
@@ -78,6 +79,7 @@ fn for_each_row<'a>(commands: &'a [Command], mut f: impl FnMut(Needed<'a>)) {
             | Command::SetClusterKey { .. }
             | Command::WriteClusterKey { .. }
             | Command::AppendClusterKey { .. }
+            | Command::SwapClusterKeys { .. }
             | Command::Changed { .. }
             | Command::ChangeSystems { .. }
             | Command::OpenCommands { .. }

@@ -1,0 +1,73 @@
+//! Atomic read-modify-write of keys in the metadata group.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use jindou_core::{
+    entry::{KeyChange, KeySwap},
+    request::{ClusterWrite, Failure, Reply, Request, Target},
+    shard::CLUSTER_SLOT,
+};
+
+use super::Api;
+use crate::response::Refusal;
+
+pub(crate) type Keys = BTreeMap<String, Bytes>;
+/// New values by key; an empty one deletes the key.
+pub(crate) type Writes = Vec<(String, Vec<u8>)>;
+
+impl Api {
+    /// Reads the keys with a prefix and commits the writes that `modify` derives from them. Starts over if a written key
+    /// has changed meanwhile, or if a new key would exceed `count_max`. Returns whether there was anything to write.
+    pub(crate) async fn update_cluster_keys(
+        &self,
+        prefix: &str,
+        count_max: usize,
+        modify: impl Fn(&Keys) -> Result<Writes, Refusal>,
+    ) -> Result<bool, Refusal> {
+        let deadline_ms = self.until_ms();
+        let request = |request| self.node.ask_by(deadline_ms, Target::Slot(CLUSTER_SLOT), request);
+        while self.node.now().mono_ms < deadline_ms {
+            let reply = request(Request::ReadClusterKeys { prefix: prefix.to_owned() }).await;
+            let Reply::ClusterKeys(keys) = reply else { return Err(Refusal::by(&reply, "")) };
+            let keys = Keys::from_iter(keys);
+            let change = |(key, value)| {
+                let expected = keys.get(&key).map(|value| value.to_vec()).unwrap_or_default();
+                KeyChange { key, expected, value }
+            };
+            let changes: Vec<KeyChange> = modify(&keys)?.into_iter().map(change).collect();
+            if changes.is_empty() {
+                return Ok(false);
+            }
+            let swap = KeySwap { changes, prefix: prefix.to_owned(), count_max: count_max as u64 };
+            let mut reply = request(Request::SwapClusterKeys(Box::new(swap.clone()))).await;
+            if reply == Reply::Failed(Failure::Unsupported) {
+                reply = request(during_upgrade(swap)).await;
+            }
+            if reply == Reply::Done {
+                return Ok(true);
+            }
+            if reply != Reply::Failed(Failure::Conflict) {
+                return Err(Refusal::by(&reply, ""));
+            }
+        }
+        Err(Refusal::Failed(Failure::Busy))
+    }
+
+    /// Deletes a key if it exists. Deleting an absent one would leave an empty row behind.
+    pub(crate) async fn delete_cluster_key(&self, key: &str) -> Result<(), Refusal> {
+        let delete =
+            |keys: &Keys| Ok(Vec::from_iter(keys.get(key).map(|_| (key.to_owned(), Vec::new()))));
+        self.update_cluster_keys(key, 0, delete).await.map(drop)
+    }
+}
+
+/// The only condition that earlier entry formats have is that a key is absent.
+fn during_upgrade(swap: KeySwap) -> Request {
+    let write = |KeyChange { key, expected, value }| ClusterWrite {
+        key,
+        value,
+        if_absent: expected.is_empty(),
+    };
+    Request::WriteClusterKeys { entries: swap.changes.into_iter().map(write).collect() }
+}

@@ -1,0 +1,75 @@
+//! Flag updates and compare-and-swap: conditions, retries across a failover, and mixed clusters.
+
+use jindou_core::{
+    channel_info::Flag,
+    entry::{KeyChange, KeySwap},
+    id::ChannelId,
+    request::{Failure, Reply, Request, Target},
+    shard::CLUSTER_SLOT,
+};
+
+use crate::{nodes::Nodes, world::World};
+
+const CONFLICT: Reply = Reply::Failed(Failure::Conflict);
+
+/// Each change is a key, its expected value and its new value. At most two keys may exist.
+fn swap(changes: &[(&str, &str, &str)]) -> Request {
+    let change = |&(key, expected, value): &(&str, &str, &str)| KeyChange {
+        key: format!("k/{key}"),
+        expected: expected.into(),
+        value: value.into(),
+    };
+    let changes = changes.iter().map(change).collect();
+    Request::SwapClusterKeys(Box::new(KeySwap { changes, prefix: "k/".into(), count_max: 2 }))
+}
+
+fn commit(nodes: &mut Nodes, changes: &[(&str, &str, &str)]) -> Reply {
+    let token = nodes.ask(1, Target::Slot(CLUSTER_SLOT), swap(changes));
+    nodes.run();
+    nodes.answer(token).unwrap()
+}
+
+#[test]
+fn a_swap_is_all_or_nothing_and_respects_the_key_limit() {
+    let nodes = &mut Nodes::new(&[1, 2, 1], 3, 2);
+    assert_eq!(commit(nodes, &[("a", "", "1")]), Reply::Done);
+    assert_eq!(commit(nodes, &[("b", "", "1"), ("a", "", "2")]), CONFLICT);
+    assert_eq!(commit(nodes, &[("b", "", "1"), ("a", "1", "2")]), Reply::Done);
+    assert_eq!(commit(nodes, &[("c", "", "1")]), CONFLICT);
+    assert_eq!(commit(nodes, &[("a", "1", "")]), CONFLICT);
+    assert_eq!(commit(nodes, &[("a", "2", "")]), Reply::Done);
+    assert_eq!(commit(nodes, &[("c", "", "1")]), Reply::Done);
+    assert!(nodes.replicas_agree());
+}
+
+#[test]
+fn a_swap_retried_after_a_failover_keeps_its_first_outcome() {
+    let nodes = &mut Nodes::new(&[1, 1, 1, 1], 3, 2);
+    nodes.lead(CLUSTER_SLOT, 0);
+    nodes.advance(1_000);
+    nodes.hold_commits = true;
+    let tokens =
+        ["1", "2"].map(|value| nodes.ask(3, Target::Slot(CLUSTER_SLOT), swap(&[("a", "", value)])));
+    nodes.run();
+    nodes.cut(0, 3);
+    nodes.release_commits();
+    nodes.run();
+    assert_eq!(commit(nodes, &[("a", "1", "")]), Reply::Done);
+    assert_eq!(tokens.map(|token| nodes.answer(token)), [None, None]);
+    nodes.lead(CLUSTER_SLOT, 1);
+    nodes.advance(1_000);
+    assert_eq!(tokens.map(|token| nodes.answer(token)), [Some(Reply::Done), Some(CONFLICT)]);
+    assert_eq!(commit(nodes, &[("a", "", "3")]), Reply::Done, "a retry wrote the key again");
+}
+
+#[test]
+fn atomic_updates_need_entry_format_5() {
+    let mut world = World::new(1);
+    let ban = Request::SetFlag { channel: ChannelId::new("g", 2), flag: Flag::Ban, value: true };
+    world.write_format(4);
+    for request in [ban.clone(), swap(&[("a", "", "1")])] {
+        assert_eq!(world.ask_wait("g", request), Reply::Failed(Failure::Unsupported));
+    }
+    world.write_format(5);
+    assert_eq!(world.ask_wait("g", ban), Reply::Done);
+}
