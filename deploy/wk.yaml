@@ -539,6 +539,10 @@ storage:
   # (100ms to 1h)
   #persistInterval: 5s
 
+  # free disk space below which new data is rejected; 0: 5% of the file system, between 1GiB and 2GiB, at most half of it
+  # (16MiB to 1024GiB)
+  #diskReserve: 0
+
 # Also accepted, so that files of v2.2.5 need no change, and without effect:
 # logger.traceMaxMsgCount auth.on auth.kind auth.superToken channel.cacheCount
 # channel.createIfNoExist tmpChannel.suffix tmpChannel.cacheCount conversation.syncInterval

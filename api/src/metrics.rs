@@ -6,6 +6,7 @@
 //! series per shard; of the cluster, one per other node or one for all shards.
 
 mod cluster;
+mod disk_space;
 mod flow;
 mod hooks;
 mod refusals;
@@ -320,6 +321,7 @@ fn render(
     }
     refusals::put(&page, shards, attempts)?;
     flow::put(&page, shards, io, settings)?;
+    disk_space::put(&page, shards)?;
     hooks::put(&page, shards)?;
     let (logins_failed, logins_limited) = attempts.counts();
     let logins = [

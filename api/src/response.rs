@@ -24,7 +24,7 @@ const NO_LEADER: &str = "获取频道所在节点失败！";
 /// The value of `Retry-After`: a channel's window holds about one second of deliveries.
 pub(crate) const RETRY_SECONDS: HeaderValue = HeaderValue::from_static("1");
 
-/// Why flow control rejected a request. Nothing was stored, and it may be retried.
+/// Why a request was rejected for lack of resources. Nothing was stored, and it may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Rejection {
     #[error("the channel is throttled")]
@@ -33,6 +33,15 @@ pub(crate) enum Rejection {
     Caller,
     #[error("a queue is full")]
     Overload,
+    #[error("too many nodes have reached their disk reserve")]
+    DiskFull,
+}
+
+impl Rejection {
+    /// The failure whose text is the response's `msg`.
+    fn failure(self) -> Failure {
+        if self == Self::DiskFull { Failure::DiskFull } else { Failure::Busy }
+    }
 }
 
 impl HttpResponse {
@@ -71,8 +80,8 @@ pub(crate) enum Refusal {
     /// The shard did not carry it out.
     #[error("{0}")]
     Failed(Failure),
-    /// By flow control: HTTP 429 or 503 with `Retry-After`.
-    #[error("{}", Failure::Busy)]
+    /// HTTP 429, 503 or 507 with `Retry-After`.
+    #[error("{}", .0.failure())]
     Rejected(Rejection),
     /// What the node says.
     #[error("{0}")]
@@ -90,6 +99,7 @@ impl Refusal {
     pub(crate) fn of(failure: Failure, storage: &'static str) -> Self {
         match failure {
             Failure::NoLeader => Self::Rule(NO_LEADER),
+            Failure::DiskFull => Self::Rejected(Rejection::DiskFull),
             Failure::Storage if !storage.is_empty() => Self::Rule(storage),
             Failure::Timeout
             | Failure::Busy
@@ -130,6 +140,7 @@ impl Refusal {
             Self::NoRight => StatusCode::FORBIDDEN,
             Self::Rejected(Rejection::Channel | Rejection::Caller) => StatusCode::TOO_MANY_REQUESTS,
             Self::Rejected(Rejection::Overload) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Rejected(Rejection::DiskFull) => StatusCode::INSUFFICIENT_STORAGE,
             Self::Rule(_)
             | Self::Vague { .. }
             | Self::Body(_)

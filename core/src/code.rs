@@ -102,6 +102,8 @@ codes! {
     Disband = 24,
     /// SENDACK: the sender may not send at all.
     SendBan = 25,
+    /// SENDACK: the cluster is out of disk space. Not in WuKongIM; the gap leaves room for its next codes.
+    DiskFull = 31,
 }
 
 impl From<Code> for u8 {
@@ -134,12 +136,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_number_up_to_the_last_has_one_code_that_converts_back() {
-        for value in 0..=25_u8 {
+    fn every_code_converts_back() {
+        for value in (0..=25_u8).chain([31]) {
             let code = Code::try_from(value);
             assert_eq!(code.map(u8::from), Ok(value));
         }
-        assert_eq!(Code::ALL.len(), 26);
+        assert_eq!(Code::ALL.len(), 27);
         assert_eq!(Code::try_from(26), Err(UnknownCode(26)));
     }
 

@@ -13,6 +13,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
+    disk_space::DiskStatus,
     envelope::Envelope,
     hook::{Candidate, Verdict},
     id::{ConnId, LogId, Name, NodeId, ShardId, SlotId},
@@ -193,6 +194,8 @@ pub enum Event {
     Drain,
     /// All nodes of the cluster read entries of this format. It only rises.
     Format(u8),
+    /// The disk space state has changed.
+    DiskSpace(DiskStatus),
     /// Message ids may stand for times up to `until_ms`. An earlier run of this node may have used those up to
     /// `after_ms`. Both only rise. Comes before clients and slots do; until then sends of the API wait.
     IdTimes {

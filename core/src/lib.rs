@@ -14,6 +14,7 @@
 pub mod budget;
 pub mod channel_info;
 pub mod code;
+pub mod disk_space;
 pub mod durations;
 pub mod effect;
 pub mod entry;

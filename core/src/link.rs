@@ -239,7 +239,7 @@ fn needed_by_reply(reply: &Reply) -> u64 {
             | Failure::Storage
             | Failure::TooLarge => 0,
             Failure::Conflict => ATOMIC_UPDATES,
-            Failure::Unsupported => NODE_LOCAL,
+            Failure::Unsupported | Failure::DiskFull => NODE_LOCAL,
         },
         Reply::StreamRefused(refusal) => match refusal {
             StreamRefusal::Closed

@@ -63,6 +63,7 @@ pub const fn cause(code: Code) -> &'static str {
         Code::Ban => "banned",
         Code::Disband => "the channel was disbanded",
         Code::SendBan => "the user may not send",
+        Code::DiskFull => "insufficient disk space",
         Code::RateLimit => "too much at once",
         Code::NotAllowSend => {
             "larger than a frame to its receivers may be: 1 MiB, with its content encrypted and in base64"

@@ -391,6 +391,7 @@ keys! {
     BATCH_SIZE = bytes("batch.sizeMax", "64KiB", KIB, 16 * MIB, "a slot's waiting messages become a log entry at this size");
     STORE_CACHE = bytes("storage.cacheMax", "32MiB", MIB, 1 << 40, "blocks of the state store kept in memory");
     STORE_PERSIST = time("storage.persistInterval", "5s", ms(100), s(3600), "the state store is made durable so often; until then the log has what it lacks");
+    DISK_RESERVE = bytes("storage.diskReserve", "0", 16 * MIB, 1 << 40, "free disk space below which new data is rejected; 0: 5% of the file system, between 1GiB and 2GiB, at most half of it");
 
     GIN_MODE = key("ginMode", Kind::Choice(&["debug", "release", "test"]), "release", "log mode of v2.2.5's HTTP library").effect(Effect::Engine);
     EVENT_POOL = int("eventPoolSize", "1024", 1, ANY, "webhook workers of v2.2.5").effect(Effect::Engine);

@@ -202,6 +202,8 @@ pub struct Storage {
     pub cache_max: u64,
     /// How often the state store is made durable.
     pub persist_interval: Duration,
+    /// Bytes to keep free; `None`: derived from the size of the file system.
+    pub disk_reserve: Option<u64>,
 }
 
 impl Batching {
@@ -215,6 +217,7 @@ impl Storage {
         Storage {
             cache_max: reader.number(&keys::STORE_CACHE),
             persist_interval: reader.time(&keys::STORE_PERSIST),
+            disk_reserve: Some(reader.number(&keys::DISK_RESERVE)).filter(|size| *size > 0),
         }
     }
 }

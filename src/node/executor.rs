@@ -60,6 +60,7 @@ impl Executor for NodeExecutor {
             Effect::LeaderKnown { slot, leader } => self.note_leader(slot, leader),
             Effect::ClusterKey { key, value } => {
                 self.cluster.metadata.apply(&key, &value);
+                self.health.disk_space.on_cluster_key(&key, &value);
                 self.mailboxes.wake_all();
             }
             Effect::Warn(text) => tracing::warn!("{text}"),

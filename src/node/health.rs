@@ -16,7 +16,7 @@ use jindou_core::{
     shard::CLUSTER_SLOT,
 };
 
-use super::webhook;
+use super::{disk_space::DiskSpace, webhook};
 use crate::{plugins, systemd};
 
 /// How long a slot may be without a leader before it counts against this node: an election is the
@@ -55,6 +55,7 @@ pub(super) struct NodeHealth {
     /// Its file system, and what is free of it.
     pub(super) volume_size: AtomicU64,
     pub(super) volume_free: AtomicU64,
+    pub(super) disk_space: DiskSpace,
     /// Open files, as last counted where the kernel does not tell.
     pub(super) open_files: AtomicU64,
     pub(super) webhooks: webhook::Figures,
@@ -84,6 +85,7 @@ impl NodeHealth {
             disk_size: AtomicU64::new(0),
             volume_size: AtomicU64::new(0),
             volume_free: AtomicU64::new(0),
+            disk_space: DiskSpace::new(),
             open_files: AtomicU64::new(0),
             webhooks: webhook::Figures::default(),
             plugins: Arc::default(),
@@ -255,6 +257,7 @@ impl NodeHealth {
                 ok: storage.is_none(),
                 detail: storage.unwrap_or("no error").to_owned(),
             },
+            self.disk_space.check(),
         ];
         let waiting = self.waiting.read().unwrap_or_else(PoisonError::into_inner).clone();
         let waiting = waiting.or(missing);

@@ -4,6 +4,7 @@ mod again;
 mod certificate;
 mod cluster;
 mod datasource;
+mod disk_space;
 mod executor;
 mod files;
 mod guard;
@@ -102,11 +103,13 @@ pub fn run(
         (0..shard_count).map(|_| flume::unbounded::<Synced>()).unzip();
     let running = Arc::new(OnceLock::new());
     let wal_count = if io_uring { shard_count } else { 0 };
+    let space_monitor = disk_space::Monitor::new(config, health.clone());
     let storage =
         open_storage(config, slots, (files, wal_count), &health, &guard, senders, &running)?;
     let storage = Arc::new(storage);
     let cluster = ClusterParts::new(cluster, &storage, files.nodes())?;
     process::count_disk(config.data_dir.clone(), health.clone())?;
+    space_monitor.start()?;
     let webhooks = Webhooks::start(config, &trusted, shard_count, &running, &health)?;
     let failures = &health.hook_failures;
     let hooks = Hooks::start(config, &trusted, shard_count, &running, failures)?;

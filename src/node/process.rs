@@ -16,7 +16,7 @@ use jindou_api::{PluginFigures, Process};
 use jindou_core::durations::Durations;
 use jindou_storage::Volume;
 
-use super::health::NodeHealth;
+use super::{disk_space::BALLAST_FILE, health::NodeHealth};
 use crate::plugins;
 
 /// Clock ticks per second of /proc (USER_HZ, fixed at 100 on Linux).
@@ -143,8 +143,6 @@ pub(super) fn count_disk(path: PathBuf, health: Arc<NodeHealth>) -> io::Result<(
                 health.open_files.store(count_files(), Ordering::Relaxed);
             }
             if let Ok(volume) = Volume::of(&path) {
-                health.volume_size.store(volume.size, Ordering::Relaxed);
-                health.volume_free.store(volume.free, Ordering::Relaxed);
                 is_told = tell_if_full(volume, &path, is_told);
             }
             health.disk_size.store(disk_size(&path), Ordering::Relaxed);
@@ -159,11 +157,8 @@ fn tell_if_full(volume: Volume, path: &Path, is_told: bool) -> bool {
     let free_percent = volume.free.saturating_mul(100) / volume.size.max(1);
     let used_percent = 100 - free_percent.min(100);
     if used_percent >= FULL_PERCENT && !is_told {
-        tracing::warn!(
-            "the disk of {} is {used_percent} % full, {} MiB are left: when nothing is left this node stops",
-            path.display(),
-            volume.free >> 20
-        );
+        let (path, free_mib) = (path.display(), volume.free >> 20);
+        tracing::warn!(%path, used_percent, free_mib, "disk is nearly full");
     }
     used_percent >= FULL_PERCENT
 }
@@ -173,6 +168,7 @@ fn disk_size(path: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(path) else { return 0 };
     entries
         .flatten()
+        .filter(|entry| entry.file_name() != BALLAST_FILE)
         .map(|entry| match entry.metadata() {
             Ok(meta) if meta.is_dir() => disk_size(&entry.path()),
             Ok(meta) => meta.blocks().saturating_mul(512),

@@ -28,6 +28,7 @@ use super::{
     again::Again,
     cluster::{ClusterParts, Inbound, LinkTransport, NodeHost, Operator},
     datasource::Datasource,
+    disk_space,
     executor::{NodeExecutor, drain_completions},
     guard::{Cause, Guard},
     health::NodeHealth,
@@ -150,7 +151,7 @@ async fn run_to_end(
         state: parts.storage.state(),
         wal: parts.storage.take_wal(),
         completions: completions.clone(),
-        sink: sink(&handle, &parts.cluster),
+        sink: sink(&handle, &parts.cluster, parts.health.clone()),
         transport: Rc::new(LinkTransport(links.clone())),
         router: parts.router.clone(),
         positions: parts.cluster.positions.clone(),
@@ -189,6 +190,7 @@ async fn run_to_end(
         datasource: parts.datasource.clone(),
         jwts: parts.jwts.clone(),
     };
+    disk_space::attach(&handle, &parts, &control, host.clone());
     parts.webhooks.listen(&handle, id);
     parts.hooks.listen(&handle, id);
     parts.datasource.listen(&handle, id.0.into());
@@ -239,13 +241,14 @@ async fn close(groups: &Groups, answers: impl Fn() -> bool) {
 
 /// The groups' way into the shard's inbox. What the cluster's group has on disk is known before
 /// anybody says hello.
-fn sink(handle: &Handle, cluster: &ClusterParts) -> Sink {
+fn sink(handle: &Handle, cluster: &ClusterParts, health: Arc<NodeHealth>) -> Sink {
     let (handle, mailboxes) = (handle.clone(), cluster.mailboxes.clone());
     let cluster = cluster.common.clone();
     Rc::new(move |event| {
         if let Event::SlotOpened { slot: CLUSTER_SLOT, rows } = &event {
             for (key, value) in &rows.cluster {
                 cluster.metadata.apply(key, value);
+                health.disk_space.on_cluster_key(key, value);
             }
             mailboxes.wake_all();
         }

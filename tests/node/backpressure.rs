@@ -1,5 +1,7 @@
 //! What a back end and an operator see of a throttled channel. Blocking fsync keeps the channel's window full.
 
+mod disk_space;
+
 use std::{fs, sync::mpsc, thread};
 
 use serde_json::json;

@@ -28,6 +28,8 @@ pub const GROUP: u8 = 2;
 pub const SUCCESS: u8 = 1;
 /// Reason code of a retryable rejection.
 pub const RATE_LIMITED: u8 = 22;
+/// Reason code of a rejection for lack of disk space.
+pub const DISK_FULL: u8 = 31;
 /// Flags of what people write.
 const RED_DOT: Flags = Flags { no_persist: false, red_dot: true, sync_once: false, dup: false };
 

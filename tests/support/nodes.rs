@@ -14,7 +14,12 @@ pub struct Nodes {
 impl Nodes {
     /// So many nodes that begin together and serve.
     pub fn start(count: usize, environment: &[(&str, &str)]) -> Self {
-        let mut nodes: Vec<Node> = (0..count).map(|_| Node::prepare(environment)).collect();
+        Self::start_prepared((0..count).map(|_| Node::prepare(environment)).collect())
+    }
+
+    /// Starts these nodes as one cluster, and waits until they serve.
+    pub fn start_prepared(mut nodes: Vec<Node>) -> Self {
+        let count = nodes.len();
         let id = |place: usize| 1001 + place;
         let members = nodes.iter().enumerate();
         let members: Vec<String> =

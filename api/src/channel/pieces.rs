@@ -149,7 +149,8 @@ impl<'a> Update<'a> {
         let target = Target::Id(self.channel.id.clone());
         let reply = self.api.node.ask_by(self.deadline_ms, target, request).await;
         let Reply::Failed(failure) = reply else { return Ok(reply) };
-        let claims_no_change = matches!(failure, Failure::Busy | Failure::NoLeader);
+        let claims_no_change =
+            matches!(failure, Failure::Busy | Failure::NoLeader | Failure::DiskFull);
         Err(if claims_no_change && self.has_written { Failure::Timeout } else { failure })
     }
 }

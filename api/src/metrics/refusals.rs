@@ -27,6 +27,7 @@ const SENDS: &[Code] = &[
     Code::RateLimit,
     Code::Disband,
     Code::SendBan,
+    Code::DiskFull,
 ];
 
 pub(super) fn put(page: &Page, shards: &[Vars], attempts: &Attempts) -> prometheus::Result<()> {

@@ -48,6 +48,9 @@ pub enum Failure {
     /// The cluster does not write the entry format of this request yet.
     #[error("not supported until all nodes are upgraded")]
     Unsupported,
+    /// The request adds data, and the cluster is out of disk space.
+    #[error("insufficient disk space")]
+    DiskFull,
 }
 
 /// The answer to a [`Request`]. A change is committed and applied, in every slot that it touches,

@@ -5,6 +5,7 @@ use rkyv::{Archive, Deserialize, Serialize, with::Skip};
 use crate::{
     budget::Usage,
     code::Code,
+    disk_space::DiskStatus,
     durations::Durations,
     entry::AsText,
     id::{ConnId, Name},
@@ -207,6 +208,12 @@ pub struct Vars {
     pub hooks: HookVars,
     #[rkyv(with = Skip)]
     pub flow: FlowVars,
+    /// Gauge: the state of the whole node.
+    #[rkyv(with = Skip)]
+    pub disk: DiskStatus,
+    /// Sends and requests rejected for lack of disk space.
+    #[rkyv(with = Skip)]
+    pub rejected_by_disk: u64,
     /// [`Self::connects_refused`] by what they say.
     #[rkyv(with = Skip)]
     pub connects_refused_by: ByCode,

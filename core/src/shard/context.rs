@@ -13,6 +13,7 @@ use super::{
 use crate::{
     channel_info::kind,
     code::Code,
+    disk_space::DiskStatus,
     effect::{Effect, Now, Outbox},
     envelope::{Envelope, Origin},
     id::{ConnId, Name, SessionAddr, ShardAddr, ShardId, SlotId},
@@ -38,6 +39,7 @@ pub(crate) struct Context {
     /// Of the entries that this shard may write; 0: it has not been told yet.
     pub(crate) format: u8,
     pub(crate) draining: bool,
+    pub(crate) disk: DiskStatus,
     /// So much is on its way to sessions that senders must wait.
     pub(crate) is_overloaded: bool,
     /// Callers of this shard's API that wait for a reply.
@@ -134,6 +136,7 @@ impl Context {
             tells: 0,
             format: 0,
             draining: false,
+            disk: DiskStatus::default(),
             is_overloaded: false,
             callers: Set::default(),
             refusals: Refusals::default(),

@@ -295,6 +295,7 @@ impl Shard {
             Event::Dispatched { slot, incarnation, number } => {
                 self.webhook.on_dispatched(ctx, sources!(self), (slot, incarnation, number));
             }
+            Event::DiskSpace(status) => ctx.disk = status,
             Event::Tells { tells } => ctx.tells = tells & tell::ALL,
             Event::Hooks { are_on } => ctx.hooks.set_on(are_on),
             Event::Judged { number, verdict } => ctx.on_judged(number, verdict),
@@ -490,6 +491,7 @@ impl Shard {
             streams_cached: count(streams),
             sends_waiting: count(self.ctx.routing.send_count()),
             hooks: HookVars { waiting: count(self.ctx.hooks.count()), ..self.ctx.vars.hooks },
+            disk: self.ctx.disk,
             flow: self.flow_vars(),
             notices: led().map(|(_, slot)| slot.notices().count()).sum(),
             notices_size: led().map(|(_, slot)| slot.notices().size()).sum(),

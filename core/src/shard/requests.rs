@@ -25,6 +25,7 @@ use super::{
     systems, webhook,
 };
 use crate::{
+    disk_space::adds_data,
     entry::{COMMAND_SIZE_MAX, Command, ConversationAction},
     envelope::{Login, Question, ShardRequest},
     id::{ChannelId, Name, ShardAddr, SlotId},
@@ -46,6 +47,10 @@ impl Shard {
         }
         if request.size() > COMMAND_SIZE_MAX {
             return ctx.give_reply(token, Reply::Failed(Failure::TooLarge));
+        }
+        if ctx.disk.rejects_writes && adds_data(&request) {
+            ctx.vars.rejected_by_disk += 1;
+            return ctx.give_reply(token, Reply::Failed(Failure::DiskFull));
         }
         if matches!(request, Request::Send(_) | Request::TrySend { .. }) && !ctx.ids.may_be_drawn()
         {

@@ -180,6 +180,11 @@ impl Context {
         (recipients, trusted): (Option<Vec<Name>>, bool),
         origin: Origin,
     ) {
+        // Sends of the API have been checked as requests.
+        if self.disk.rejects_writes && message.is_stored() {
+            self.vars.rejected_by_disk += 1;
+            return self.answer_sender(origin, message.id, 0, Code::DiskFull);
+        }
         let size = SendTask::size_of(&message, recipients.as_deref());
         let large_size = large_size_of(&message);
         let quarters = if size <= SMALL_SEND && origin.session().is_some() { 4 } else { 3 };

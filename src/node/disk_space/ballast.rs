@@ -1,0 +1,67 @@
+//! A file that holds disk space for the day when another process has taken the rest.
+//!
+//! Its blocks are allocated beyond its length of zero, so creating it writes no data and backups copy none.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+
+use nix::{
+    fcntl::{FallocateFlags, fallocate},
+    sys::statfs::{TMPFS_MAGIC, fstatfs},
+};
+
+use super::policy::Space;
+
+pub(in crate::node) const BALLAST_FILE: &str = ".reserve";
+
+pub(super) struct Ballast {
+    path: PathBuf,
+    /// The size last attempted, so that a failure is not repeated at every poll. `None`: as the previous run left it.
+    size: Option<u64>,
+}
+
+impl Ballast {
+    pub(super) fn new(data_dir: &Path) -> Self {
+        Self { path: data_dir.join(BALLAST_FILE), size: None }
+    }
+
+    /// Releases the space when it is needed, and allocates it when that cannot make the node low. Returns whether it tried either.
+    pub(super) fn adjust(&mut self, space: Space) -> bool {
+        let before = self.size;
+        if space.free < space.ballast {
+            self.release();
+        } else if self.size.unwrap_or(0) < space.ballast
+            && space.free >= space.resume_at() + space.ballast
+        {
+            self.size = Some(space.ballast);
+            if let Err(error) = self.allocate(space.ballast) {
+                tracing::warn!(path = %self.path.display(), %error, "failed to allocate ballast file");
+            }
+        }
+        self.size != before
+    }
+
+    pub(super) fn release(&mut self) {
+        if self.size.replace(0) == Some(0) {
+            return;
+        }
+        let path = self.path.display();
+        match fs::remove_file(&self.path) {
+            Ok(()) => tracing::warn!(%path, "deleted ballast file to free disk space"),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => tracing::error!(%path, %error, "failed to delete ballast file"),
+        }
+    }
+
+    fn allocate(&self, size: u64) -> io::Result<()> {
+        let file = File::options().create(true).append(true).open(&self.path)?;
+        // On tmpfs it would occupy memory.
+        if fstatfs(&file)?.filesystem_type() != TMPFS_MAGIC {
+            fallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, size.cast_signed())?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,120 @@
+//! The thresholds and decisions of the disk reserve, without I/O.
+
+use std::time::Duration;
+
+use jindou_storage::Volume;
+
+const MIB: u64 = 1 << 20;
+/// Free space is polled often enough for a writer of this speed.
+const BYTES_PER_MS: u64 = 2 * MIB;
+
+/// One measurement of this node's disk, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Space {
+    pub(super) free: u64,
+    pub(super) reserve: u64,
+    /// The size that the ballast file should have.
+    pub(super) ballast: u64,
+    pub(super) is_low: bool,
+}
+
+impl Space {
+    /// The measurement after this one.
+    pub(super) fn next(self, volume: Volume, reserve: Option<u64>, data_size: u64) -> Self {
+        let Volume { size, free } = volume;
+        // Half of it must hold the memtables, which are flushed after writes have stopped, and a compaction.
+        let reserve = reserve.unwrap_or((size / 20).clamp(1024 * MIB, 2048 * MIB).min(size / 2));
+        // A recovery rewrites the journals, which are no larger than the data.
+        let ballast = data_size.clamp(64 * MIB, 256 * MIB).next_power_of_two().min(reserve / 2);
+        let next = Self { free, reserve, ballast, is_low: false };
+        Self { is_low: free < if self.is_low { next.resume_at() } else { reserve }, ..next }
+    }
+
+    pub(super) fn resume_at(self) -> u64 {
+        self.reserve + self.reserve / 4
+    }
+
+    pub(super) fn poll_interval(self) -> Duration {
+        Duration::from_millis(
+            (self.free.saturating_sub(self.reserve) / BYTES_PER_MS).clamp(20, 1_000),
+        )
+    }
+
+    /// A low node pauses early, which leaves room for flushes and compactions. If the quorum may need it, writes are
+    /// being rejected, and it pauses only just before the disk is full.
+    pub(super) fn pauses_replication(self, is_needed: bool, is_paused: bool) -> bool {
+        self.is_low
+            && match (is_needed, is_paused) {
+                (false, false) => self.free < self.reserve / 2,
+                (false, true) => true,
+                (true, false) => self.free < self.ballast / 2,
+                (true, true) => self.free < self.ballast / 4 * 3,
+            }
+    }
+}
+
+/// A node that holds replicas.
+#[derive(Clone, Copy)]
+pub(super) struct Member {
+    pub(super) is_low: bool,
+    pub(super) is_reachable: bool,
+}
+
+/// Whether a Raft group may need a low node for its quorum.
+pub(super) fn rejects_writes(members: &[Member], replica_count: usize) -> bool {
+    let unusable = members.iter().filter(|member| member.is_low || !member.is_reachable).count();
+    members.iter().any(|member| member.is_low) && 2 * unusable >= replica_count
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_reserve_follows_the_file_system() {
+        let reserve =
+            |mib| Space::default().next(Volume { size: mib * MIB, free: 0 }, None, 0).reserve / MIB;
+        assert_eq!([0, 400, 4_000, 30_000, 1 << 20].map(reserve), [0, 200, 1_024, 1_500, 2_048]);
+    }
+
+    #[test]
+    fn thresholds_have_hysteresis() {
+        let (mut space, mut is_paused) = (Space::default(), false);
+        for (free, is_needed, expected) in [
+            (400, false, (false, false)),
+            (399, false, (true, false)),
+            (199, false, (true, true)),
+            (499, false, (true, true)),
+            (199, true, (true, false)),
+            (31, true, (true, true)),
+            (47, true, (true, true)),
+            (48, true, (true, false)),
+            (500, true, (false, false)),
+        ] {
+            space = space.next(Volume { size: 1 << 40, free: free * MIB }, Some(400 * MIB), 0);
+            is_paused = space.pauses_replication(is_needed, is_paused);
+            assert_eq!((space.is_low, is_paused), expected, "{free} MiB");
+        }
+    }
+
+    #[test]
+    fn writes_need_a_quorum_with_space() {
+        // L: low; d: down; X: both.
+        for (nodes, replica_count, expected) in [
+            ("L", 1, true),
+            ("L.", 2, true),
+            ("L..", 3, false),
+            ("X..", 3, false),
+            ("LL.", 3, true),
+            ("Ld.", 3, true),
+            ("dd.", 3, false),
+            ("LL...", 5, false),
+            ("LL...", 3, true),
+        ] {
+            let member =
+                |node| Member { is_low: "LX".contains(node), is_reachable: "L.".contains(node) };
+            let members: Vec<Member> = nodes.chars().map(member).collect();
+            assert_eq!(rejects_writes(&members, replica_count), expected, "{nodes}");
+        }
+    }
+}
