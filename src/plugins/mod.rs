@@ -112,6 +112,8 @@ struct Host {
     server: Box<dyn Server>,
     folder: Folder,
     keeper: Keeper,
+    /// Serializes configuration updates, so that a plugin receives the newest one last.
+    configuring: Mutex<()>,
     /// Nobody waits while it is held.
     state: Mutex<State>,
 }
@@ -151,7 +153,8 @@ impl Plugins {
         let (keeper, registry) = Keeper::open(&folder).with_context(named)?;
         let state = Mutex::new(State { registry, links: BTreeMap::new() });
         let folder = Folder::default();
-        let plugins = Self(Arc::new(Host { settings, server, folder, keeper, state }));
+        let configuring = Mutex::default();
+        let plugins = Self(Arc::new(Host { settings, server, folder, keeper, configuring, state }));
         let (watched, fetched) = (plugins.clone(), plugins.clone());
         thread::Builder::new().name("plugins".into()).spawn(move || folder::watch(&watched))?;
         if !plugins.0.settings.install.is_empty() {
@@ -224,6 +227,7 @@ impl Plugins {
 
     /// Sets a plugin, and tells it. Gives whether it is known.
     pub fn configure(&self, no: &str, config: Map<String, Value>) -> Result<bool, RegistryError> {
+        let _configuring = self.0.configuring.lock().unwrap_or_else(PoisonError::into_inner);
         let mut state = self.state();
         let Some(config) = state.registry.configure(no, config, now_ms())? else {
             return Ok(false);
