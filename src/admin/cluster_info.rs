@@ -10,12 +10,12 @@ use serde::Deserialize;
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct ClusterInfo {
-    /// The members on the other side of a history fork.
-    pub(super) diverged: Vec<u16>,
     slot_replica_count: usize,
     nodes: Vec<Node>,
     slots: Vec<Slot>,
     missing: Option<String>,
+    /// The members on the other side of a history fork.
+    pub(super) diverged: Vec<u16>,
 }
 
 /// What POST /cluster/recover answers.
