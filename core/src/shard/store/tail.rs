@@ -71,6 +71,10 @@ impl Tail {
 
     /// The channel goes on with this message.
     pub(crate) fn push(&mut self, message: SharedMessage) {
+        // `jindou data repair` can leave gaps in a channel.
+        if self.messages.back().is_some_and(|last| last.seq + 1 != message.seq) {
+            *self = Self::default();
+        }
         self.size += message.payload.len();
         self.messages.push_back(message);
         while self.messages.len() > COUNT_MAX || self.size > SIZE_MAX {
