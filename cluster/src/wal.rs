@@ -3,8 +3,7 @@
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
-    io::{self, ErrorKind},
-    mem,
+    io, mem,
     rc::Rc,
     time::Duration,
 };
@@ -89,9 +88,7 @@ impl WalWriter {
             let part = mem::take(&mut write.buffer).slice_mut(write.range.clone());
             let (result, part) = self.file.write_at(part, write.place).await;
             write.buffer = part.into_inner();
-            // The same bytes may be written again.
-            let again = [ErrorKind::Interrupted, ErrorKind::WouldBlock];
-            if !result.as_ref().is_err_and(|e| again.contains(&e.kind())) {
+            if !write.should_retry(&result) {
                 return self.wal.borrow_mut().written(write, result);
             }
         }

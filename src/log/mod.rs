@@ -29,7 +29,6 @@ use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::layer::{Filter, SubscriberExt as _};
-use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer, Registry};
 
 use crate::config::{Level, LogFormat, Logging};
@@ -83,7 +82,9 @@ pub fn start(logging: &Logging, stdout: bool) -> anyhow::Result<()> {
         }
     }
     layers.push(recent::Recent.with_filter(filter(Level::Warn)?).boxed());
-    tracing_subscriber::registry().with(layers).try_init().context("cannot start the log")?;
+    // Not `try_init`: that may claim the `log` facade, which the storage needs.
+    tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layers))
+        .context("cannot start the log")?;
     QUEUES.get_or_init(|| queues);
     if let Some(text) = no_files {
         tracing::warn!("{text}; lines go to stdout only");

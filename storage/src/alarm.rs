@@ -3,13 +3,17 @@
 use std::{
     fs::File,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
 };
 
 use crate::{
+    engine_log,
     error::{EMFILE, ENFILE, StorageError},
     log::OnFatal,
 };
+
+/// The alarms of all open databases, for errors that the engine only logs.
+static ALL: Mutex<Vec<Weak<Inner>>> = Mutex::new(Vec::new());
 
 /// Shared by all threads that read or write one database.
 #[derive(Clone)]
@@ -26,7 +30,22 @@ impl Alarm {
     /// `database` is what it is called in errors.
     pub(crate) fn new(database: &'static str, path: &Path, on_fatal: OnFatal) -> Self {
         let (path, raised) = (path.to_owned(), OnceLock::new());
-        Self(Arc::new(Inner { database, path, on_fatal, raised }))
+        let inner = Arc::new(Inner { database, path, on_fatal, raised });
+        let mut all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|alarm| alarm.strong_count() > 0);
+        all.push(Arc::downgrade(&inner));
+        Self(inner)
+    }
+
+    /// Raises the alarm of the database whose directory an error message of the engine names.
+    pub(crate) fn raise_for_path_in(message: &str) {
+        let all = ALL.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        for alarm in all.iter().filter_map(Weak::upgrade).map(Self) {
+            let Ok(path) = std::path::absolute(&alarm.0.path) else { continue };
+            if ['/', ':'].iter().any(|end| message.contains(&format!(" {}{end}", path.display()))) {
+                alarm.raise(message);
+            }
+        }
     }
 
     /// For a test in which nothing fails.
@@ -41,7 +60,11 @@ impl Alarm {
         let mut is_first = false;
         let failure = raised.get_or_init(|| {
             is_first = true;
-            let reason = format!("{}: {reason}{}", path.display(), want(path, reason)).into();
+            let reason = match engine_log::worker_error() {
+                Some(cause) if reason.contains("Poisoned") => format!("{reason}: {cause}"),
+                Some(_) | None => reason.to_owned(),
+            };
+            let reason = format!("{}: {reason}{}", path.display(), want(path, &reason)).into();
             StorageError::Poisoned { database, reason }
         });
         if is_first {

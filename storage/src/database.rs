@@ -5,6 +5,7 @@ use std::{path::Path, thread, time::Duration};
 use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
 use crate::{
+    engine_log,
     error::OpenError,
     journal::{self, Unsynced, replay},
     keyspace::commit,
@@ -28,6 +29,7 @@ pub(crate) fn open(
 ) -> Result<(Database, Commits), OpenError> {
     let failed = |e| OpenError::of(path, e);
     let aside = |source| OpenError::Io { path: path.to_owned(), source };
+    engine_log::install().map_err(aside)?;
     let synced = synced::read(path)?;
     manifest::check(path, synced)?;
     if path.exists() {

@@ -8,6 +8,7 @@
 //!        state/     fjall database: applied state
 //!        *.synced   which commit of each database was fsynced last (`synced.rs`)
 //!        install/   snapshots that are being received
+//!        scrub.progress, before-repair-*/     see `scrub.rs` and `salvage/swap.rs`
 //! ```
 //!
 //! A directory that holds anything but logs without our FORMAT file belongs to another program: it is
@@ -24,6 +25,8 @@ use std::{
 };
 
 use jindou_core::id::{NodeId, Slots};
+
+use crate::salvage::swap;
 
 /// The format that this build writes, and the newest that it reads. An older one is upgraded when it
 /// is opened, before anything else in it is touched; builds of before refuse the directory from then on.
@@ -157,7 +160,29 @@ impl DataDir {
             }
             None => format.write(root)?,
         }
+        swap::recover(root).map_err(at(root))?;
         Ok(Self { root: root.to_owned(), created_ms: format.created_ms, _lock: lock })
+    }
+
+    /// Locks an existing directory without upgrading it, and returns its node and slots.
+    pub(crate) fn open_existing(root: &Path) -> Result<(Self, NodeId, Slots), DirError> {
+        let missing = || at(root)(io::Error::new(io::ErrorKind::NotFound, "not a data directory"));
+        let format = Format::find(root)?.ok_or_else(missing)?;
+        let (node, slots) = (NodeId(format.node), format.slots);
+        format.check(root, node, slots)?;
+        let lock = lock(root)?;
+        swap::recover(root).map_err(at(root))?;
+        Ok((
+            Self { root: root.to_owned(), created_ms: format.created_ms, _lock: lock },
+            node,
+            slots,
+        ))
+    }
+
+    /// Marks the directory as being in this build's format.
+    pub(crate) fn upgrade_format(&self) -> Result<(), DirError> {
+        let older = Format::find(&self.root)?.filter(|format| format.version < FORMAT_VERSION);
+        older.map_or(Ok(()), |older| Format { version: FORMAT_VERSION, ..older }.write(&self.root))
     }
 
     /// The slots of the cluster whose data a directory holds; `None`: it holds nothing. Refuses one that belongs to
@@ -399,6 +424,14 @@ fn lock(root: &Path) -> Result<File, DirError> {
         .truncate(false)
         .write(true)
         .open(&path)
+        // A file system that was remounted read-only can still be verified.
+        .or_else(|e| {
+            if e.kind() == io::ErrorKind::ReadOnlyFilesystem {
+                File::open(&path).or(Err(e))
+            } else {
+                Err(e)
+            }
+        })
         .map_err(at(&path))?;
     match file.try_lock() {
         Ok(()) => Ok(file),

@@ -110,9 +110,7 @@ pub enum OpenError {
     /// so the node must not take part in anything. All files are as they were.
     #[error(
         "{path} is damaged: {reason}; the node does not start without what it had promised to keep. \
-         In a cluster, move its data directory away and start it again: it takes everything from \
-         the others. A single node needs a backup of its data directory, or see docs/disks.md for \
-         how to go on with what is left"
+         Run `jindou data repair` to see what can be recovered, or restore a backup (docs/disks.md)"
     )]
     Damaged {
         /// The file, or the database of which one is missing.

@@ -7,13 +7,19 @@ use bytes::Bytes;
 use jindou_core::id::SlotId;
 
 use crate::{
-    journal,
+    data_files,
+    journal::{
+        self,
+        salvage::{AtGap, Salvaged},
+    },
     keyspace::{
         self, Stored, Table, commit, install, log_carried, log_entry, log_generation, log_meta,
         lookup, owner,
     },
     log::wal::records,
     manifest,
+    salvage::blob,
+    scrub::Progress,
     state::chunk,
     synced,
 };
@@ -49,6 +55,10 @@ pub fn file(bytes: &[u8]) {
     let _ = (manifest::parse(bytes), synced::decode(bytes));
     let salt = bytes.first_chunk().map_or(0, |salt| u64::from_be_bytes(*salt));
     let _ = records(&Bytes::copy_from_slice(bytes), salt);
+    let _ =
+        (data_files::parse("".as_ref(), bytes), Progress::parse(&String::from_utf8_lossy(bytes)));
+    let _ = (blob::parse_pointer(bytes), blob::decode(bytes, &[], salt));
+    let _ = [AtGap::Stop, AtGap::Skip].map(|at_gap| Salvaged::default().add(bytes, at_gap));
     let mut rest = bytes;
     while let Ok(Some(size)) = journal::batch_size(&mut rest) {
         assert!(size >= 26);

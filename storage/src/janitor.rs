@@ -36,8 +36,6 @@ const POKE_SIZE: u64 = 256 << 10;
 const REST_SIZE_MIN: u64 = 1 << 20;
 /// How soon after one of them the next is.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
-/// fjall holds commits back at four sealed memtables.
-const SEALED_COUNT_MAX: usize = 2;
 /// For each byte that is written so many of a deleted journal go, and at rest so many each [`SETTLE_TIME`].
 const CUT_PER_WRITTEN: u64 = 3;
 const CUT_SIZE_AT_REST: u64 = 4 << 20;
@@ -87,6 +85,7 @@ impl Janitor {
                         pause = Some(rest);
                     }
                     Err(flume::RecvTimeoutError::Timeout) => {
+                        merger.check_workers();
                         let goes_on = room.rest() || room.trash.cut(CUT_SIZE_AT_REST);
                         if !goes_on {
                             room.trash.let_go();
@@ -122,7 +121,9 @@ impl Room {
             let is_over = |size, max: u64| size > if is_flushing { max + max / 4 } else { max };
             if let Some((size, pinned, watched)) = self.look(place)
                 && (is_over(size, watched.memtable_size_max) || is_over(pinned, JOURNAL_SIZE_MAX))
-                && watched.keyspace.sealed_memtable_count() < SEALED_COUNT_MAX
+                // A flush writes all sealed memtables, but its fsync of the journal covers only the first. A second one
+                // could reach a table before its commits are durable.
+                && watched.keyspace.sealed_memtable_count() == 0
             {
                 self.seal(place);
                 is_flushing = true;
@@ -224,6 +225,22 @@ mod tests {
         }
         room.clean();
         assert_eq!(sealed(), [true; 3]);
+    }
+
+    #[test]
+    fn no_second_memtable_is_sealed_while_a_flush_waits() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::builder(dir.path()).worker_threads(2).open().unwrap();
+        let keyspace = database.keyspace("rows", KeyspaceCreateOptions::default).unwrap();
+        let keyspaces = vec![Watched { keyspace: keyspace.clone(), memtable_size_max: 1 }];
+        let trash = Trash::new(dir.path());
+        let mut room = Room { keyspaces, sealed_at: vec![0], written: 0, trash, failed: false };
+        let _merge = keyspace.tree.get_flush_lock();
+        for key in 0..2 {
+            keyspace.insert([key], [0; 100]).unwrap();
+            room.clean();
+            assert_eq!(keyspace.sealed_memtable_count(), 1);
+        }
     }
 
     #[test]

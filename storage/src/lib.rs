@@ -50,10 +50,13 @@
 //! twins for tests and the simulator, held to the same contract by the same tests.
 
 mod alarm;
+mod bad_blocks;
 mod codec;
 mod completion;
+mod data_files;
 mod database;
 pub mod dir;
+mod engine_log;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
@@ -65,7 +68,9 @@ pub mod log;
 mod manifest;
 pub mod memory;
 mod merger;
+pub mod salvage;
 mod scan;
+mod scrub;
 pub mod state;
 mod storage;
 mod synced;
@@ -85,6 +90,7 @@ pub use log::{
     WalWrite, entries_size,
 };
 pub use memory::{MemoryLog, MemoryState};
+pub use scrub::ScrubStats;
 pub use state::{OnSynced, OpenedSlot, SnapshotReader, StateLane, StateOptions, StateStorage};
 pub use storage::{OPEN_COUNT_MAX, Storage, StorageOptions, WORK_COUNT_MAX};
 pub use volume::Volume;

@@ -12,7 +12,7 @@ use std::{
     thread::{Builder, JoinHandle},
 };
 
-use fjall::{AbstractTree as _, Database, Keyspace};
+use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
 use lsm_tree::compaction::PullDown;
 
 use crate::alarm::Alarm;
@@ -55,6 +55,13 @@ impl Merger {
             };
             // Without a thread the next look tries again.
             self.running = Builder::new().name("state-merger".into()).spawn(work).ok();
+        }
+    }
+
+    /// Reports a failed flush or compaction, which an idle lane would not notice.
+    pub(crate) fn check_workers(&self) {
+        if let Err(e) = self.database.persist(PersistMode::Buffer) {
+            self.alarm.raise(&e.to_string());
         }
     }
 

@@ -26,6 +26,7 @@ use jindou_core::{
 };
 
 pub use self::lane::{StateLane, StateOptions};
+pub(crate) use self::store::table_options;
 use crate::completion::{CompletionSender, Done};
 
 /// Called from the lane's thread after the state was fsynced, with the last durable applied entry

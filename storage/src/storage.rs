@@ -9,6 +9,7 @@ use crate::{
     error::OpenError,
     idle::OnIdle,
     log::{LogLane, LogOptions, LogStorage, OnFatal, Wal},
+    scrub::{ScrubStats, Scrubber},
     state::{OnSynced, StateLane, StateOptions, StateStorage},
     synced,
 };
@@ -46,6 +47,7 @@ pub struct StorageOptions {
 
 /// The open storage of a node. Holds the directory's lock.
 pub struct Storage {
+    scrubber: Scrubber,
     log: Arc<LogLane>,
     state: Arc<StateLane>,
     dir: DataDir,
@@ -73,19 +75,23 @@ impl Storage {
             ..StateOptions::new(dir.state(), dir.install())
         };
         let (log, state) = thread::scope(|scope| {
-            let log = scope.spawn(|| LogLane::open(&log_options, options.on_fatal.clone()));
+            let log = scope.spawn(|| LogLane::prepare(&log_options, options.on_fatal.clone()));
             let state = scope.spawn(|| {
                 StateLane::open(&state_options, options.on_fatal.clone(), options.on_synced.clone())
             });
             (log.join(), state.join())
         });
         let panicked = |path| OpenError::Database { path, reason: "recovery panicked".into() };
-        let log = log.map_err(|_| panicked(dir.log()))??;
+        let start_log = log.map_err(|_| panicked(dir.log()))??;
         let state = state.map_err(|_| panicked(dir.state()))??;
+        // Only now: if the state is corrupt, a repair can replay purged entries from the write-ahead logs.
+        let log = start_log()?;
         // The databases' own names are durable, too, before anything in them is.
         sync_dir(dir.root())
             .map_err(|source| OpenError::Io { path: dir.root().to_owned(), source })?;
-        Ok(Self { log: Arc::new(log), state: Arc::new(state), dir, written_ms })
+        let scrubber =
+            Scrubber::start(dir.root()).map_err(|source| OpenError::Thread { source })?;
+        Ok(Self { scrubber, log: Arc::new(log), state: Arc::new(state), dir, written_ms })
     }
 
     /// A handle of the log.
@@ -103,6 +109,11 @@ impl Storage {
         self.state.clone()
     }
 
+    /// Counters of the background checksum scrub. Never waits for the disk.
+    pub fn scrub_stats(&self) -> ScrubStats {
+        self.scrubber.stats()
+    }
+
     /// The directory.
     pub fn dir(&self) -> &DataDir {
         &self.dir
@@ -117,6 +128,7 @@ impl Storage {
     /// Performs what was handed over, makes the state durable and closes both databases. Handles
     /// that are left answer [`StorageError::Closed`](crate::StorageError::Closed).
     pub fn close(&self) {
+        self.scrubber.stop();
         self.state.stop();
         self.log.stop();
     }

@@ -7,8 +7,8 @@
 //!
 //! Written after every fsync that covers commits, and not fsynced itself: whatever of it reaches
 //! the disk was true before it was written, so an old one only says less. A slot that is torn
-//! does not count. `first` is the commit with which the file began: an operator who accepts a loss
-//! removes the file, and the next start begins a new one behind what is left.
+//! does not count. `first` is the commit with which the file began. The file is durable before that
+//! commit is written, so a journal with commits and no file is corruption.
 
 use std::{
     fs::{File, OpenOptions},
@@ -22,6 +22,7 @@ use fjall::{Keyspace, OwnedWriteBatch};
 
 use crate::{
     codec::{Writer, whole},
+    dir::sync_dir,
     error::OpenError,
     keyspace::commit,
 };
@@ -46,7 +47,7 @@ impl Synced {
 }
 
 /// The file that belongs to a database.
-fn path_of(database: &Path) -> PathBuf {
+pub(crate) fn path_of(database: &Path) -> PathBuf {
     database.with_added_extension("synced")
 }
 
@@ -133,6 +134,7 @@ impl Commits {
                 commits.write().map_err(failed)?;
             }
             commits.file.sync_all().map_err(failed)?;
+            path.parent().map_or(Ok(()), sync_dir).map_err(failed)?;
         }
         Ok(commits)
     }

@@ -333,22 +333,16 @@ fn every_synced_commit_is_missed_and_what_is_torn_behind_them_is_not() {
 }
 
 #[test]
-fn who_removes_the_mark_goes_on_with_what_is_left() {
+fn removing_the_sync_mark_does_not_truncate_a_corrupt_journal() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     make_log(dir.path(), 1 << 30);
     let path = journal(dir.path());
     let mut bytes = fs::read(&path).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
     bytes[end] ^= 1;
-    fs::write(&path, bytes).unwrap();
+    fs::write(&path, &bytes).unwrap();
     assert!(open_log(dir.path(), counter().0).is_err());
     fs::remove_file(dir.path().join("log.synced")).unwrap();
-    for round in 0..3 {
-        let log = open_log(dir.path(), Arc::new(|e| panic!("{e}"))).unwrap();
-        // The last vote is lost.
-        let Outcome::Log(state) = wait(|done| log.load(1, 0, done)).unwrap() else { panic!() };
-        assert_eq!(state.last, Some(COUNT + round));
-        let next = (COUNT + round + 1, Bytes::from_static(b"more"));
-        wait(|done| log.append(1, vec![next], done).unwrap()).unwrap();
-    }
+    assert!(open_log(dir.path(), counter().0).is_err());
+    assert!(fs::read(&path).unwrap() == bytes, "the journal was changed");
 }

@@ -18,6 +18,7 @@ use jindou_storage::{
     LogLane, LogOptions, LogState, LogStorage, Outcome, StateLane, StateOptions, StateStorage,
     Storage, StorageOptions, completions,
     dir::{DataDir, FORMAT_VERSION},
+    salvage::{Plan, Salvage},
     wait,
 };
 
@@ -181,7 +182,10 @@ fn cut_zeros(path: &Path) {
     for file in fs::read_dir(path).unwrap().chain(log).map(|entry| entry.unwrap().path()) {
         if file.extension().is_some_and(|kind| kind == "jnl" || kind == "wal") {
             let mut bytes = fs::read(&file).unwrap();
-            bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
+            let filler = if bytes.last() == Some(&0xff) { 0xff } else { 0 };
+            bytes.truncate(
+                bytes.iter().rposition(|byte| *byte != filler).map_or(0, |last| last + 1),
+            );
             fs::write(file, bytes).unwrap();
         }
     }
@@ -218,6 +222,12 @@ fn copy(from: &Path, to: &Path) {
         let target = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             copy(&entry.path(), &target);
+        } else if target.extension().is_some_and(|kind| kind == "wal") {
+            // Puts back what `cut_zeros` removed: padding is left only before a non-zero filler.
+            let bytes = fs::read(entry.path()).unwrap();
+            let filler = if bytes.last() == Some(&0) { 0xff } else { 0 };
+            let rest = vec![filler; (16 << 20) - bytes.len()];
+            fs::write(target, [bytes, rest].concat()).unwrap();
         } else {
             fs::copy(entry.path(), target).unwrap();
         }
@@ -251,6 +261,27 @@ fn every_format_opens_with_everything_in_it() {
     for version in 1..=FORMAT_VERSION {
         let dir = tempfile::tempdir().unwrap();
         copy(&fixture(version), dir.path());
+        check(dir.path(), version);
+    }
+}
+
+#[test]
+fn every_format_verifies_and_a_rebuild_keeps_everything() {
+    for version in 1..=FORMAT_VERSION {
+        let dir = tempfile::tempdir().unwrap();
+        copy(&fixture(version), dir.path());
+        let salvage = Salvage::open(dir.path()).unwrap();
+        let findings = [&salvage.log_findings, salvage.state_findings()].concat();
+        assert!(findings.is_empty(), "format {version}: {findings:?}");
+        if ![1, FORMAT_VERSION].contains(&version) {
+            continue;
+        }
+        let state = salvage.inventory.slots.get(&SLOT).unwrap().clone();
+        let mut log = salvage.logs.get(&SLOT.0).unwrap().clone();
+        log.entries = log.entries.split_off(&(log.purged.as_ref().unwrap().0 + 1));
+        let positions = [(SLOT, (state.applied.unwrap(), state.membership.unwrap()))].into();
+        let plan = Plan { positions, logs: [(SLOT.0, log)].into() };
+        salvage.replace(Some(&plan)).unwrap();
         check(dir.path(), version);
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct Batch {
 }
 
 /// What a batch does.
-pub(super) enum Change {
+pub(crate) enum Change {
     /// Writes a row of a keyspace; without a value it removes it.
     Row { keyspace: u64, key: UserKey, value: Option<UserValue> },
     /// Removes all rows of a keyspace.

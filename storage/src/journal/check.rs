@@ -24,7 +24,10 @@ use std::{
 };
 
 use super::{Unsynced, batch, journals, reader};
-use crate::{error::OpenError, synced::Synced};
+use crate::{
+    error::OpenError,
+    synced::{self, Synced},
+};
 
 /// Start, number row and end.
 const COMMIT_SIZE_MIN: u64 = 57;
@@ -113,6 +116,13 @@ pub(crate) fn check(path: &Path, synced: Synced, unsynced: Unsynced) -> Result<S
             let Some(number) = batch.number else {
                 continue;
             };
+            if synced == Synced::NOTHING {
+                let reason = "it is missing, so lost commits cannot be detected".to_owned();
+                return Err(OpenError::Damaged { path: synced::path_of(path), reason });
+            }
+            if let (None, Some(torn)) = (last, sound.torn.first()) {
+                return Err(torn.damaged("a later journal has commits"));
+            }
             // After a start fjall goes on behind the rows that there are: behind our last commit, but
             // not behind what it has written itself, to clear a keyspace.
             if last_seqno >= Some(batch.seqno) {
@@ -153,6 +163,10 @@ pub(crate) fn check(path: &Path, synced: Synced, unsynced: Unsynced) -> Result<S
         };
     };
     let Some(last) = last else {
+        let was_synced = |number, _| number == synced.last || synced == Synced::NOTHING;
+        if is_torn && is_followed(&end, was_synced).map_err(at(&end.journal))? {
+            return Err(end.damaged("synced commits follow it"));
+        }
         // All that was ever committed is in tables.
         return Ok(sound);
     };
@@ -160,10 +174,13 @@ pub(crate) fn check(path: &Path, synced: Synced, unsynced: Unsynced) -> Result<S
         let reason = format!("commits {} to {} were synced behind it", last + 1, synced.last);
         return Err(end.damaged(&reason));
     }
+    // No more commits than fit: the bytes of a message may look like a commit, but whoever writes
+    // them does not know the numbers.
+    let is_possible = |number, room| (last + 2..=last + 1 + room).contains(&number);
     if unsynced == Unsynced::Last
         && is_torn
         && last >= synced.first
-        && is_followed(&end, last).map_err(at(&end.journal))?
+        && is_followed(&end, is_possible).map_err(at(&end.journal))?
     {
         return Err(end.damaged("younger ones are behind it"));
     }
@@ -188,19 +205,17 @@ fn is_torn(end: &End) -> io::Result<bool> {
     }
 }
 
-/// Whether there is a whole commit behind the torn one that would be next.
-fn is_followed(end: &End, last: u64) -> io::Result<bool> {
+/// Whether a whole commit follows the torn one. `counts` gets its number, and how many commits fit after the torn one.
+fn is_followed(end: &End, counts: impl Fn(u64, u64) -> bool) -> io::Result<bool> {
     let bytes = fs::read(&end.journal)?;
     let start = usize::try_from(end.place).unwrap_or(usize::MAX).min(bytes.len());
     let (_, rest) = bytes.split_at(start);
-    // No more commits than fit: the bytes of a message may look like a commit, but whoever writes
-    // them does not know the numbers.
-    let possible = last + 2..=last + 1 + rest.len() as u64 / COMMIT_SIZE_MIN;
+    let room = rest.len() as u64 / COMMIT_SIZE_MIN;
     for (place, window) in rest.windows(batch::MAGIC.len()).enumerate() {
         if window == batch::MAGIC {
             let (_, mut behind) = rest.split_at(place + window.len());
             let number = batch::read(&mut behind)?.and_then(|batch| batch.number);
-            if number.is_some_and(|number| possible.contains(&number)) {
+            if number.is_some_and(|number| counts(number, room)) {
                 return Ok(true);
             }
         }
@@ -279,6 +294,14 @@ mod tests {
             let words = ["4.jnl", "commits 44 to 45 were synced"];
             refused([&first, &[whole(43), torn()]], 45, unsynced, words);
         }
+    }
+
+    #[test]
+    fn a_corrupt_first_batch_does_not_discard_the_journal() {
+        let first = [torn(), whole(42), whole(43)];
+        refused([&first, &[]], 43, Unsynced::Tail, ["3.jnl", "synced commits follow"]);
+        refused([&first, &[whole(44)]], 44, Unsynced::Tail, ["3.jnl", "a later journal"]);
+        assert!(look([&first, &[]], 40, Unsynced::Tail).is_ok());
     }
 
     #[test]

@@ -11,6 +11,7 @@
 mod batch;
 mod check;
 pub(crate) mod replay;
+pub(crate) mod salvage;
 mod trash;
 
 use std::{
@@ -19,7 +20,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub(crate) use self::{check::check, trash::Trash};
+pub(crate) use self::{batch::Change, check::check, trash::Trash};
 
 /// Which batches may be missing after a power cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

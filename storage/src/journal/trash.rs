@@ -24,7 +24,8 @@ impl Trash {
     /// Holds the journals that there are now, and lets go of those that have another name meanwhile.
     pub(crate) fn hold(&mut self) {
         let journals = super::journals_in(&self.database).unwrap_or_default();
-        self.held.retain(|path, file| journals.contains(path) || size_if_deleted(file).is_some());
+        self.held
+            .retain(|path, file| journals.contains(path) || size_if_deleted(path, file).is_some());
         for path in journals {
             if !self.held.contains_key(&path)
                 && let Ok(file) = File::options().write(true).open(&path)
@@ -36,8 +37,11 @@ impl Trash {
 
     /// Cuts so many bytes off a deleted journal, or closes one that has no more. `false`: none is deleted.
     pub(crate) fn cut(&mut self, size: u64) -> bool {
-        let deleted = |(path, file)| Some((path, file, size_if_deleted(file)?));
-        let Some((path, file, whole)) = self.held.iter().find_map(deleted) else { return false };
+        let deleted = self
+            .held
+            .iter()
+            .find_map(|(path, file)| Some((path, file, size_if_deleted(path, file)?)));
+        let Some((path, file, whole)) = deleted else { return false };
         if whole <= size || file.set_len(whole - size).is_err() {
             self.held.remove(&path.clone());
         }
@@ -50,9 +54,10 @@ impl Trash {
     }
 }
 
-/// `None`: it has a name.
-fn size_if_deleted(file: &File) -> Option<u64> {
-    file.metadata().ok().filter(|found| found.nlink() == 0).map(|found| found.len())
+/// `None`: it has a name. Some FUSE and NFS servers report a link count of 0 for live files.
+fn size_if_deleted(path: &Path, file: &File) -> Option<u64> {
+    let unlinked = file.metadata().ok().filter(|found| found.nlink() == 0)?;
+    matches!(path.try_exists(), Ok(false)).then_some(unlinked.len())
 }
 
 #[cfg(test)]
@@ -62,6 +67,16 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn a_link_count_of_zero_is_not_trusted_while_the_name_exists() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("1.jnl");
+        fs::write(&path, [7; 100]).unwrap();
+        let mut trash = Trash::new(dir.path());
+        trash.held.insert(path, tempfile::tempfile().unwrap());
+        assert!(!trash.cut(40));
+    }
 
     #[test]
     fn only_what_has_no_name_any_more_is_cut() {

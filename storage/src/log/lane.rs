@@ -89,7 +89,24 @@ impl LogLane {
     /// Opens the database and starts the thread. `on_fatal` is called once, from that thread or a shard's, if a commit or
     /// a write fails.
     pub fn open(options: &LogOptions, on_fatal: OnFatal) -> Result<Self, OpenError> {
-        let mut store = LogStore::open(options)?;
+        Self::prepare(options, on_fatal)?()
+    }
+
+    /// Opens the database. The returned function does the rest of [`Self::open`], which resets the write-ahead logs.
+    pub(crate) fn prepare(
+        options: &LogOptions,
+        on_fatal: OnFatal,
+    ) -> Result<impl FnOnce() -> Result<Self, OpenError>, OpenError> {
+        let store = LogStore::open(options)?;
+        Ok(move || Self::start(store, options, on_fatal))
+    }
+
+    fn start(
+        mut store: LogStore,
+        options: &LogOptions,
+        on_fatal: OnFatal,
+    ) -> Result<Self, OpenError> {
+        wal::recover(&mut store, &options.path)?;
         let (wals, records) = wal::begin(&mut store, &options.path, options.wal_count)?;
         let common: Vec<_> = wals.iter().map(|(_, common)| common.clone()).collect();
         let (queue, requests) = flume::unbounded();

@@ -32,7 +32,7 @@ use super::{
     batch::{Batch, ENTRY_OVERHEAD},
     index::{GroupIndex, Segment},
     keeper::{Job, Keeper},
-    recover, wal,
+    recover,
 };
 use crate::{
     database::{self, LOG_WORKER_COUNT},
@@ -42,7 +42,7 @@ use crate::{
         log_entry, log_generation,
         log_meta::{self, WalRow, What},
     },
-    synced::{self, Commits, Synced},
+    synced::Commits,
 };
 
 /// Never reached: generations are flushed or deleted long before. Beyond it fjall would flush the
@@ -116,8 +116,6 @@ impl Generation {
 
 impl LogStore {
     pub(super) fn open(options: &LogOptions) -> Result<Self, OpenError> {
-        // Whoever gives up what is damaged removes the file that says what was synced.
-        let gives_up = synced::read(&options.path)? == Synced::NOTHING;
         let (database, commits) = database::open(&options.path, Unsynced::Last, || {
             Database::builder(&options.path)
                 .worker_threads(LOG_WORKER_COUNT)
@@ -149,7 +147,6 @@ impl LogStore {
             database,
         };
         store.recover().map_err(found)?;
-        wal::recover(&mut store, &options.path, gives_up)?;
         Ok(store)
     }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use fjall::{
-    CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode,
-    Readable as _, Snapshot, UserKey,
+    CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, Readable as _,
+    Snapshot, UserKey,
     config::{BlockSizePolicy, FilterPolicy},
 };
 use jindou_core::{id::SlotId, row::Row};
@@ -19,6 +19,7 @@ use super::{
 use crate::{
     alarm::Alarm,
     database::{self, STATE_WORKER_COUNT},
+    engine_log,
     error::{OpenError, StorageError, read_error},
     janitor::{Janitor, Watched},
     journal::Unsynced,
@@ -101,7 +102,8 @@ impl StateStore {
                 .manual_journal_persist(true)
                 .open()
         })?;
-        let tables = Table::ALL.map(|table| database.keyspace(table.name(), || of(table)));
+        let tables =
+            Table::ALL.map(|table| database.keyspace(table.name(), || table_options(table)));
         let tables: Vec<Keyspace> = tables.into_iter().collect::<Result<_, _>>().map_err(failed)?;
         let Ok(tables) = tables.try_into() else {
             return Err(OpenError::Storage(StorageError::Closed));
@@ -267,7 +269,7 @@ impl StateStore {
 
     /// The same, ahead of time: the log forgets nothing for it.
     pub(super) fn write_back(&mut self) -> fjall::Result<()> {
-        self.database.persist(PersistMode::SyncData)?;
+        engine_log::sync_journal(&self.database)?;
         self.commits.synced();
         self.dirty_size = 0;
         Ok(())
@@ -358,7 +360,7 @@ fn by_range() -> KeyspaceCreateOptions {
     plain().filter_policy(FilterPolicy::disabled())
 }
 
-fn of(table: Table) -> KeyspaceCreateOptions {
+pub(crate) fn table_options(table: Table) -> KeyspaceCreateOptions {
     match table {
         Table::Message => by_range()
             .data_block_size_policy(BlockSizePolicy::all(8 << 10))

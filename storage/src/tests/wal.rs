@@ -109,7 +109,7 @@ fn a_record_that_was_under_way_is_missing_and_an_earlier_one_is_damage() {
         assert!(refused.contains("append 3 is missing before 4"), "{refused}");
     }
     fs::remove_file(damaged.path().join("log.synced")).unwrap();
-    assert_eq!(tail(damaged.path()), entries(1..3, 100));
+    assert!(refusal(damaged.path()).contains("append 3 is missing before 4"));
 
     // Of several at the end only one can have been under way.
     let mut bytes = whole.clone();
@@ -165,7 +165,43 @@ fn a_file_that_is_gone_is_damage() {
         fs::write(file_of(left.path()), [0; 1 << 20]).unwrap();
     }
     fs::remove_file(left.path().join("log.synced")).unwrap();
-    assert_eq!(tail(left.path()), []);
+    assert!(refusal(left.path()).contains("it is missing"));
+}
+
+fn refusal(dir: &Path) -> String {
+    open_for(dir, Duration::ZERO).map(|_| ()).unwrap_err().to_string()
+}
+
+#[test]
+fn a_truncated_or_zeroed_tail_is_corruption() {
+    let left = left_with(5);
+    let path = file_of(left.path());
+    let whole = fs::read(&path).unwrap();
+    for from in [4096, 3 * 4096, 3 * 4096 + 60, 5 * 4096] {
+        fs::write(&path, &whole[..from]).unwrap();
+        assert!(refusal(left.path()).contains("truncated"), "{from}");
+        let mut zeroed = whole.clone();
+        zeroed[from..6 * 4096].fill(0);
+        fs::write(&path, zeroed).unwrap();
+        assert!(refusal(left.path()).contains("zeroed"), "{from}");
+    }
+    fs::write(&path, whole).unwrap();
+    assert_eq!(tail(left.path()), entries(1..6, 100));
+}
+
+#[test]
+fn cancelled_and_short_writes_are_retried_a_few_times() {
+    use nix::errno::Errno;
+
+    let dir = small_dir();
+    let log = open(dir.path());
+    let (mut wal, _) = log.take_wal().unwrap();
+    let results = [(Err(Errno::ECANCELED), 8), (Ok(512), 8), (Err(Errno::EIO), 0), (Ok(4096), 0)];
+    for (index, (result, retries)) in (1..).zip(results) {
+        wal.append(1, entries(index..index + 1, 100));
+        let (mut write, result) = (wal.next_write().unwrap().unwrap(), result.map_err(Into::into));
+        assert_eq!((0..100).take_while(|_| write.should_retry(&result)).count(), retries);
+    }
 }
 
 /// A node that gets fewer shards, or another driver.

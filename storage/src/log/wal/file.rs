@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, File, OpenOptions},
     hash::{BuildHasher as _, RandomState},
-    io::{self, ErrorKind, Read as _},
+    io::{self, ErrorKind},
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
@@ -12,11 +12,21 @@ use std::{
 use bytes::Bytes;
 use nix::fcntl::OFlag;
 
-use super::record::{Append, Head, encode_aligned, records};
-use crate::{dir::sync_dir, error::OpenError, keyspace::log_meta::WalRow};
+use super::{
+    record::{Append, BLOCK_SIZE, Head, Record, encode_aligned, records},
+    zeros::{FILLER, ZeroBlocks, find_zeroed, starts_with_zeros},
+};
+use crate::{
+    bad_blocks::{self, Contents},
+    dir::sync_dir,
+    error::OpenError,
+    keyspace::log_meta::WalRow,
+};
 
 /// How long a file is: under load a single node purges most entries before it is full.
 pub(super) const FILE_SIZE: u64 = 16 << 20;
+/// How much is checked or filled at once.
+const CHUNK_SIZE: usize = 256 << 10;
 
 fn path_of(database: &Path, number: u16) -> PathBuf {
     database.with_added_extension(format!("{number}.wal"))
@@ -26,12 +36,11 @@ fn path_of(database: &Path, number: u16) -> PathBuf {
 pub(super) fn begin(database: &Path, number: u16, head: Head) -> Result<Option<File>, OpenError> {
     let path = path_of(database, number);
     let begun = || -> io::Result<File> {
-        if !fs::metadata(&path).is_ok_and(|found| found.len() == FILE_SIZE) {
-            make(&path)?;
-        }
+        prepare(&path)?;
         let flags = OFlag::O_DIRECT | OFlag::O_DSYNC;
         let file = OpenOptions::new().write(true).custom_flags(flags.bits()).open(&path)?;
-        let (buffer, range) = encode_aligned(head, &[], Vec::new());
+        let nonzero_count = ZeroBlocks::default().nonzero_after(0, BLOCK_SIZE as u64);
+        let (buffer, range) = encode_aligned(head, &[], nonzero_count, Vec::new());
         file.write_all_at(buffer.get(range).unwrap_or_default(), 0)?;
         Ok(file)
     };
@@ -42,14 +51,15 @@ pub(super) fn begin(database: &Path, number: u16, head: Head) -> Result<Option<F
     }
 }
 
-/// Writes every block once: from then on a write changes nothing but them.
-fn make(path: &Path) -> io::Result<()> {
-    let file = File::create(path)?;
-    let zeros = vec![0; 1 << 20];
-    let mut place = 0;
-    while place < FILE_SIZE {
-        file.write_all_at(&zeros, place)?;
-        place += zeros.len() as u64;
+/// Fills whatever is missing, unreadable or zero in a file that holds nothing needed. From then on a write allocates nothing.
+fn prepare(path: &Path) -> io::Result<()> {
+    let file = OpenOptions::new().create(true).truncate(false).write(true).open(path)?;
+    let filler = vec![FILLER; CHUNK_SIZE];
+    for offset in (0..FILE_SIZE).step_by(CHUNK_SIZE) {
+        let chunk = bad_blocks::read(path, offset, CHUNK_SIZE as u64)?.bytes;
+        if chunk.len() < CHUNK_SIZE || chunk.chunks(BLOCK_SIZE).any(starts_with_zeros) {
+            file.write_all_at(&filler, offset)?;
+        }
     }
     file.sync_all()?;
     path.parent().map_or(Ok(()), sync_dir)
@@ -70,7 +80,7 @@ pub(super) fn salt() -> u64 {
 }
 
 /// What the last process has left in a file.
-pub(super) struct Left {
+pub(crate) struct Left {
     /// What the database lacks, by number.
     pub(super) appends: BTreeMap<u64, Append>,
     /// How many records there ever were.
@@ -78,44 +88,63 @@ pub(super) struct Left {
 }
 
 /// Reads a file. One record is written at a time: what is missing is the last one, which nobody was told of, and anything
-/// else is damage. With `gives_up` what is in front of it counts.
-pub(super) fn read(
-    database: &Path,
-    number: u16,
-    row: WalRow,
-    gives_up: bool,
-) -> Result<Left, OpenError> {
+/// else is damage. An unreadable block matters only where a needed record is, or may be.
+pub(crate) fn read(database: &Path, number: u16, row: WalRow) -> Result<Left, OpenError> {
     if row.salt == 0 {
         return Ok(Left { appends: BTreeMap::new(), records: row.records });
     }
     let path = path_of(database, number);
-    let mut bytes = Vec::new();
-    let file = File::open(&path);
-    let read = file.and_then(|file| file.take(FILE_SIZE).read_to_end(&mut bytes));
-    match read {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            return Err(OpenError::Io { path, source: e });
-        }
-        Ok(_) | Err(_) => {}
-    }
-    let (found, begun) = records(&Bytes::from(bytes), row.salt);
-    let whole = found.iter().map(|record| record.head.number).max();
+    let Contents { bytes, has_bad_blocks } = bad_blocks::read(&path, 0, FILE_SIZE)
+        .map_err(|source| OpenError::Io { path: path.clone(), source })?;
+    let bytes = Bytes::from(bytes);
+    let (found, begun) = records(&bytes, row.salt);
+    let newest = found.iter().max_by_key(|record| record.head.number);
+    let zeroed = newest.and_then(|newest| {
+        let nonzero_count = if has_bad_blocks { u32::MAX } else { newest.nonzero_count? };
+        find_zeroed(&bytes, newest, nonzero_count)
+    });
+    let whole = newest.map(|record| record.head.number);
     let last = whole.unwrap_or(0).max(row.records);
-    let appends = found.into_iter().flat_map(|record| (record.head.first..).zip(record.appends));
-    let mut appends: BTreeMap<u64, Append> = appends.filter(|(at, _)| *at > row.taken).collect();
+    let mut appends = numbered(found).split_off(&(row.taken + 1));
     let next = (row.taken + 1..).find(|at| !appends.contains_key(at)).unwrap_or(u64::MAX);
     let behind = appends.split_off(&next);
-    let damage = if whole.is_none() {
+    let damage = if whole.is_none() && has_bad_blocks {
+        Some("it is unreadable".to_owned())
+    } else if whole.is_none() {
         Some("it is missing, or another one".to_owned())
+    } else if bytes.len() as u64 != FILE_SIZE {
+        Some(format!("it is truncated to {} of {FILE_SIZE} bytes", bytes.len()))
     } else if let Some((found, _)) = behind.first_key_value() {
         Some(format!("append {next} is missing before {found}"))
-    } else if begun > last + 1 {
+    } else if begun > last + 1 || (begun > last && has_bad_blocks) {
         Some(format!("records {} to {begun} are not whole", last + 1))
     } else {
-        None
+        zeroed.map(|at| {
+            format!("the block at byte {at}, after the last intact record, is zeroed or unreadable")
+        })
     };
-    match damage.filter(|_| !gives_up) {
+    match damage {
         Some(reason) => Err(OpenError::Damaged { path, reason }),
         None => Ok(Left { appends, records: last }),
     }
+}
+
+fn numbered(records: Vec<Record>) -> BTreeMap<u64, Append> {
+    records.into_iter().flat_map(|record| (record.head.first..).zip(record.appends)).collect()
+}
+
+/// All intact appends of a file that may be corrupt, by number.
+pub(crate) fn salvage(
+    database: &Path,
+    number: u16,
+    salt: u64,
+) -> io::Result<BTreeMap<u64, Append>> {
+    let bytes = bad_blocks::read(&path_of(database, number), 0, FILE_SIZE)?.bytes;
+    Ok(numbered(records(&bytes.into(), salt).0))
+}
+
+/// The salt of the record with which every file starts. `None`: there is no file.
+pub(crate) fn stored_salt(database: &Path, number: u16) -> io::Result<Option<u64>> {
+    let bytes = bad_blocks::read(&path_of(database, number), 0, 8)?.bytes;
+    Ok(bytes.first_chunk().copied().map(u64::from_be_bytes))
 }

@@ -6,8 +6,8 @@
 //!          └─ the same ─► log.0.wal: durable once this is written
 //! ```
 //!
-//! A file is a ring of blocks that were written before. Writing over them is all that a disk has to do: the file system
-//! notes nothing, and no other thread is woken. When a file fills up, the lane brings into the database what is left of its
+//! A file is a ring of blocks that were written before. On ext4 and XFS, overwriting them allocates nothing and costs one
+//! flush (docs/disks.md#file-systems). When a file fills up, the lane brings into the database what is left of its
 //! older half (`log/held.rs`). What the database lacks when a process dies, the next start brings in.
 //!
 //! Three rules keep what was answered:
@@ -19,10 +19,11 @@
 //!
 //! Whoever has a [`Wal`] does the writing, one write at a time: this crate knows no runtime.
 
-mod file;
+pub(crate) mod file;
 mod record;
 mod ring;
 mod start;
+mod zeros;
 
 use std::{
     io, mem,
@@ -36,6 +37,7 @@ use std::{
 
 use bytes::Bytes;
 use jindou_core::durations::Durations;
+use nix::errno::Errno;
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::record::records;
@@ -44,6 +46,7 @@ use self::{
     file::FILE_SIZE,
     record::{BLOCK_SIZE, Head},
     ring::Ring,
+    zeros::ZeroBlocks,
 };
 use super::request::{Inlet, Request, lock};
 use crate::{alarm::Alarm, error::StorageError, keyspace::log_meta::WalRow};
@@ -54,6 +57,9 @@ pub const WAL_APPEND_SIZE_MAX: usize = 1 << 20;
 
 /// How large a buffer may stay after a burst.
 const KEEP_SIZE_MAX: usize = 64 << 10;
+
+/// How often a cancelled or short write is repeated.
+const RETRY_COUNT_MAX: u8 = 8;
 
 /// What lane and shard know of a write-ahead log.
 pub(super) struct Common {
@@ -100,12 +106,33 @@ pub struct WalWrite {
     /// Its last append.
     last: u64,
     begin: Instant,
+    retry_count: u8,
+}
+
+impl WalWrite {
+    /// Whether to write the whole range again after this result. Before Linux 6.14 a signal can cancel an `io_uring`
+    /// write. An error of the disk is never retried.
+    pub fn should_retry(&mut self, result: &io::Result<usize>) -> bool {
+        let is_incomplete = match result {
+            Ok(size) => *size < self.range.len(),
+            Err(e)
+                if matches!(e.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock) =>
+            {
+                return true;
+            }
+            Err(e) => e.raw_os_error() == Some(Errno::ECANCELED as i32),
+        };
+        let retries = is_incomplete && self.retry_count < RETRY_COUNT_MAX;
+        self.retry_count += u8::from(retries);
+        retries
+    }
 }
 
 /// A write-ahead log: see the module.
 pub struct Wal {
     common: Arc<Common>,
     ring: Ring,
+    zeros: ZeroBlocks,
     lane: Inlet,
     alarm: Alarm,
     /// The numbers of the last record and the last append.
@@ -125,6 +152,7 @@ impl Wal {
             common,
             // The record with which it began stands in the first block.
             ring: Ring::new(FILE_SIZE, BLOCK_SIZE as u64),
+            zeros: ZeroBlocks::default(),
             lane,
             alarm,
             last: 0,
@@ -182,11 +210,20 @@ impl Wal {
         buffer.shrink_to(KEEP_SIZE_MAX);
         self.record += 1;
         let head = Head { salt: self.common.salt, number: self.record, first: self.first };
-        let (buffer, range) = record::encode_aligned(head, &self.gathered, buffer);
+        let nonzero_count = self.zeros.nonzero_after(place, size as u64);
+        let (buffer, range) = record::encode_aligned(head, &self.gathered, nonzero_count, buffer);
+        self.zeros.note_write(place, buffer.get(range.clone()).unwrap_or_default());
         self.gathered.clear();
         self.gathered.shrink_to(KEEP_SIZE_MAX);
         self.first = self.last + 1;
-        Ok(Some(WalWrite { buffer, range, place, last: self.last, begin: Instant::now() }))
+        Ok(Some(WalWrite {
+            buffer,
+            range,
+            place,
+            last: self.last,
+            begin: Instant::now(),
+            retry_count: 0,
+        }))
     }
 
     /// Takes what came of a write: everything up to the append of this number is durable.

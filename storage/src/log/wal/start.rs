@@ -12,16 +12,11 @@ use crate::{error::OpenError, keyspace::log_meta::WalRow, log::store::LogStore};
 /// A write-ahead log that nobody writes to yet.
 type Begun = (File, Arc<Common>);
 
-/// Brings into the database what was appended before the last process died, and not taken over. With `gives_up` damage is
-/// only where a file ends.
-pub(in crate::log) fn recover(
-    store: &mut LogStore,
-    path: &Path,
-    gives_up: bool,
-) -> Result<(), OpenError> {
+/// Brings into the database what was appended before the last process died, and not taken over.
+pub(in crate::log) fn recover(store: &mut LogStore, path: &Path) -> Result<(), OpenError> {
     let failed = |e| OpenError::of(path, e);
     for (number, row) in store.wals().map_err(|e| OpenError::found(path, e))? {
-        let Left { appends, records } = file::read(path, number, row, gives_up)?;
+        let Left { appends, records } = file::read(path, number, row)?;
         if !appends.is_empty() {
             tracing::info!("{} appends of write-ahead log {number} go into the log", appends.len());
         }

@@ -1,0 +1,182 @@
+//! Offline verification and repair of a data directory (docs/disks.md).
+//!
+//! fjall modifies a database when it opens it, and gives up at the first corrupt block. So the files are read here
+//! directly, and a repair writes new databases beside the originals. The caller knows Raft, and supplies the [`Plan`].
+
+pub(crate) mod blob;
+mod database;
+mod log;
+mod rebuild;
+mod state;
+pub(crate) mod swap;
+mod table;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use jindou_core::id::{LogId, NodeId, SlotId, Slots};
+
+use self::database::Database;
+pub use self::{
+    log::GroupLog,
+    state::{Inventory, SlotState},
+};
+use crate::{
+    OpenError, StorageError,
+    bad_blocks::is_data_loss,
+    dir::{DataDir, DirError},
+    journal::{Unsynced, salvage::AtGap},
+    keyspace::Table,
+};
+
+type Result<T> = std::result::Result<T, SalvageError>;
+
+/// Why a verification or repair could not be completed. The original files are unchanged.
+#[derive(Debug, thiserror::Error)]
+pub enum SalvageError {
+    #[error("the keyspace names in state/keyspaces/0 are lost and cannot be inferred")]
+    CatalogLost,
+    #[error(
+        "the disk returned different data on a second read; copy the directory to a healthy disk"
+    )]
+    Unstable,
+    #[error("the data belongs to user {0}; run the repair as that user")]
+    OtherOwner(u32),
+    #[error(transparent)]
+    Dir(#[from] DirError),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Engine(#[from] fjall::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// A corrupt or missing file.
+#[derive(Clone, Debug)]
+pub struct Finding {
+    pub path: PathBuf,
+    pub reason: String,
+}
+
+impl Finding {
+    fn new(path: &Path, reason: impl Into<String>) -> Self {
+        Self { path: path.to_owned(), reason: reason.into() }
+    }
+
+    /// Records the corruption that a startup check reports; other errors pass.
+    fn catch<T>(
+        result: std::result::Result<T, OpenError>,
+        findings: &mut Vec<Self>,
+    ) -> Result<Option<T>> {
+        match result {
+            Err(OpenError::Damaged { path, reason }) => findings.push(Self { path, reason }),
+            Err(OpenError::Io { path, source }) if is_data_loss(&source) => {
+                findings.push(Self { path, reason: source.to_string() });
+            }
+            other => return Ok(Some(other?)),
+        }
+        Ok(None)
+    }
+}
+
+/// What the rebuilt databases hold besides the salvaged rows.
+#[derive(Default)]
+pub struct Plan {
+    /// The applied position and membership of each slot.
+    pub positions: BTreeMap<SlotId, (LogId, Bytes)>,
+    pub logs: BTreeMap<u16, GroupLog>,
+}
+
+/// Everything that is readable in a data directory. Holds its lock.
+pub struct Salvage {
+    pub node: NodeId,
+    pub slots: Slots,
+    pub log_findings: Vec<Finding>,
+    pub logs: BTreeMap<u16, GroupLog>,
+    pub inventory: Inventory,
+    state: Database,
+    dir: DataDir,
+}
+
+impl Salvage {
+    /// Verifies every checksum and decodes every row.
+    pub fn open(root: &Path) -> Result<Self> {
+        let (dir, node, slots) = DataDir::open_existing(root)?;
+        let mut log = Database::open(dir.log(), Unsynced::Last)?;
+        let logs = log::read(&mut log)?;
+        let mut state = Database::open(dir.state(), Unsynced::Tail)?;
+        let inventory = Inventory::take(&mut state)?;
+        if inventory.unreadable_count > 0 && state.findings.is_empty() {
+            let reason = format!("{} rows cannot be decoded", inventory.unreadable_count);
+            state.findings.push(Finding::new(&dir.state(), reason));
+        }
+        Ok(Self { node, slots, log_findings: log.findings, logs, inventory, state, dir })
+    }
+
+    pub fn state_findings(&self) -> &[Finding] {
+        &self.state.findings
+    }
+
+    /// The kinds of rows that corrupt files may have held. Indexes are not listed: a repair rebuilds them.
+    pub fn affected_keyspaces(&self) -> Vec<&'static str> {
+        let keyspaces = self.state.path.join("keyspaces");
+        let is_affected = |table: &Table| {
+            let id = state::keyspace_of(&self.state, *table);
+            let own = id.map(|(id, _)| keyspaces.join(id.to_string()));
+            self.state.findings.iter().any(|Finding { path, .. }| {
+                !path.starts_with(&keyspaces)
+                    || own.as_ref().is_none_or(|own| path.starts_with(own))
+            })
+        };
+        Table::ALL.into_iter().filter(is_affected).map(Table::name).collect()
+    }
+
+    /// Whether the next start replaces the slot's rows with a received snapshot.
+    pub fn has_pending_snapshot(&self, slot: SlotId) -> bool {
+        self.dir.install().join(format!("{}.whole", slot.0)).exists()
+    }
+
+    /// If only the state's journal is corrupt, rolls the state back to before the corruption, provided that `can_replay`
+    /// finds all later entries in the logs. Returns whether it did; then nothing is lost.
+    pub fn roll_back(&mut self, can_replay: impl FnOnce(&Self) -> bool) -> Result<bool> {
+        if !self.state.is_journal_corrupt || self.state.findings.len() + self.log_findings.len() > 1
+        {
+            return Ok(false);
+        }
+        self.state.read_journals(AtGap::Stop)?;
+        let newest = std::mem::replace(&mut self.inventory, Inventory::take(&mut self.state)?);
+        if !self.state.has_tables_ahead_of_journal() && can_replay(self) {
+            return Ok(true);
+        }
+        self.state.read_journals(AtGap::Skip)?;
+        self.inventory = newest;
+        Ok(false)
+    }
+
+    /// Replaces the databases with rebuilt ones, or with none if there is no plan. Returns where the originals are.
+    pub fn replace(self, plan: Option<&Plan>) -> Result<PathBuf> {
+        let root = self.dir.root();
+        // The node could not write files that root has created.
+        let owner = root.join("FORMAT").metadata()?.uid();
+        if owner != rustix::process::geteuid().as_raw() {
+            return Err(SalvageError::OtherOwner(owner));
+        }
+        let target = swap::begin(root)?;
+        if let Some(plan) = plan
+            && let Err(error) = rebuild::write(&target, &self.state, &self.inventory, plan)
+        {
+            swap::recover(root)?;
+            return Err(error);
+        }
+        self.dir.upgrade_format()?;
+        Ok(swap::commit(root)?)
+    }
+}
