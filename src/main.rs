@@ -10,7 +10,7 @@ use clap::Parser;
 use jindou_storage::dir::DataDir;
 
 use jindou::cli::{Cli, Command};
-use jindou::{admin, config, daemon, import, log, node, welcome, zone};
+use jindou::{admin, config, daemon, data, import, log, node, welcome, zone};
 
 /// Decision 0012.
 #[global_allocator]
@@ -38,6 +38,7 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         Some(Command::Cluster(args)) => {
             admin::run(args, &cli.sources(), &mut std::io::stdout().lock())
         }
+        Some(Command::Data(args)) => data::run(args, &cli.sources(), &mut std::io::stdout().lock()),
         Some(Command::Import(args)) => import::run(args, &mut std::io::stdout().lock()),
         Some(Command::Config { example: true }) => {
             print!("{}", config::example());

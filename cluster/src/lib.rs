@@ -48,6 +48,7 @@ pub mod placement;
 mod proposal;
 mod record;
 mod recovery;
+pub mod repair;
 mod router;
 mod runtime;
 mod shared;

@@ -139,6 +139,27 @@ impl<'n> Cluster<'n> {
         fs::write(journal, bytes).unwrap();
     }
 
+    /// Cuts off the second half of what a write-ahead log holds, or of the log's journal if there is none.
+    pub fn truncate_log(&self, place: usize, leaves_zeros: bool) {
+        let wal = self.nodes[place].data().join("data/log.0.wal");
+        let path = if wal.exists() { wal } else { self.nodes[place].log_journal() };
+        let bytes = fs::read(&path).unwrap();
+        let used = bytes.iter().rposition(|byte| ![0, 0xff].contains(byte)).unwrap();
+        let file = fs::File::options().write(true).open(path).unwrap();
+        file.set_len(used as u64 / 2).unwrap();
+        // Once the ring has wrapped, its second half may hold nothing that is needed.
+        if leaves_zeros && used < bytes.len() / 2 {
+            file.set_len(bytes.len() as u64).unwrap();
+        }
+    }
+
+    /// Runs `jindou data repair` for a stopped node.
+    pub fn repair(&self, place: usize) {
+        let status =
+            self.nodes[place].command().args(["data", "repair", "--yes"]).status().unwrap();
+        assert!(status.success(), "repairing node {}: {status}", self.id(place));
+    }
+
     /// Waits until a node has ended by itself, not well, and looks whether it said why.
     pub fn await_fault(&mut self, place: usize, why: &str) {
         let (id, node) = (self.id(place), &mut self.nodes[place]);

@@ -58,6 +58,9 @@ pub const ALL: &[Scenario] = &[
     Scenario::new("failed_fsync", 3, failed_fsync).on_sick_disks(),
     Scenario::new("full_disk", 3, full_disk).on_sick_disks(),
     Scenario::new("damaged_log", 3, damaged_log),
+    Scenario::new("truncated_log", 3, truncated_log),
+    Scenario::new("late_fsync", 3, late_fsync).on_sick_disks(),
+    Scenario::new("late_fsync_alone", 1, late_fsync).on_sick_disks(),
     Scenario::new("rolling_restart", 3, rolling_restart),
     Scenario::new("stop_all", 3, stop_all),
     Scenario::new("join", 3, join).once(),
@@ -237,7 +240,7 @@ fn full_disk(run: &mut Run<'_, '_>) {
 /// The disk of a node reports errors: the node ends by itself, and starts again on a disk that is well.
 fn sicken(run: &mut Run<'_, '_>, error: &str) {
     let victim = run.some_node();
-    let fault = run.fault(Kind::Kill, &[victim], true);
+    let fault = run.fault(Kind::Kill, &[victim], run.cluster.count() > 1);
     run.cluster.set_disk(victim, Some(error));
     run.cluster.await_fault(victim, "the storage failed");
     run.do_without();
@@ -263,6 +266,32 @@ fn damaged_log(run: &mut Run<'_, '_>) {
     let spread = run.cluster.await_spread();
     run.world.healed(fault);
     run.world.spread(spread);
+}
+
+/// A node's log loses its tail, by truncation or zeroing. It refuses to start, is repaired, and the cluster then has to
+/// do with it and one other.
+fn truncated_log(run: &mut Run<'_, '_>) {
+    let order = run.nodes_in_some_order();
+    let victim = order[0];
+    let fault = run.fault(Kind::Wipe, &[victim], true);
+    run.cluster.kill(victim);
+    run.cluster.truncate_log(victim, run.dice.between(0, 2) == 0);
+    run.cluster.launch(victim);
+    run.cluster.await_fault(victim, "is damaged");
+    run.cluster.repair(victim);
+    run.cluster.launch(victim);
+    run.cluster.await_serving(victim);
+    let spread = run.cluster.await_spread();
+    run.world.healed(fault);
+    run.world.spread(spread);
+    run.calm();
+    kill(run, &order[1..2], true);
+}
+
+/// An fsync of a journal hangs, fails once, and has lost what it was to write.
+fn late_fsync(run: &mut Run<'_, '_>) {
+    let database = if run.dice.between(0, 2) == 0 { "log" } else { "state" };
+    sicken(run, &format!("late 5 /data/{database}/ *"));
 }
 
 fn rolling_restart(run: &mut Run<'_, '_>) {

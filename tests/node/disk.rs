@@ -6,17 +6,19 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::repair::repair;
 use crate::shim;
 use crate::support::api::Api;
 use crate::support::client::Channel;
-use crate::support::copy;
 use crate::support::node::Node;
+use crate::support::{Dice, copy};
 
 /// Sends one after the other, and remembers what was acknowledged.
 #[derive(Default)]
 struct Sender {
     sent: u32,
     acked: Vec<Vec<u8>>,
+    padding: Vec<u8>,
 }
 
 impl Sender {
@@ -28,6 +30,7 @@ impl Sender {
     fn send(&mut self, node: &Node) -> bool {
         self.sent += 1;
         let payload = format!("payload number {} of the test of disks", self.sent).into_bytes();
+        let payload = [payload, self.padding.clone()].concat();
         let message = Api::message("writer", &Self::to(), &format!("no-{}", self.sent), &payload);
         let api = node.api().within(Duration::from_secs(10));
         let reply = api.try_post("/message/send", &message);
@@ -75,7 +78,7 @@ fn set_fault(node: &Node, fault: Option<&str>) {
 }
 
 /// The node ends by itself, not well, and has said all of this since `log` was so long.
-fn ends(node: &mut Node, log: usize, words: &[&str]) {
+pub(super) fn ends(node: &mut Node, log: usize, words: &[&str]) {
     let status = node.ended();
     assert!(!status.success(), "{status}");
     let said = node.log().split_off(log);
@@ -85,7 +88,7 @@ fn ends(node: &mut Node, log: usize, words: &[&str]) {
 }
 
 /// Where the storage keeps its files.
-fn storage(node: &Node) -> PathBuf {
+pub(super) fn storage(node: &Node) -> PathBuf {
     node.data().join("data")
 }
 
@@ -181,16 +184,18 @@ fn a_node_does_not_start_with_a_damaged_log_and_names_the_file() {
             ends(&mut node, log, &[path.to_str().unwrap(), "is damaged", "docs/disks.md"]);
             assert!(fs::read(&path).unwrap() == damaged, "{} was changed", path.display());
         }
+        let corrupt = node.folder().join("corrupt");
+        copy(&node.data(), &corrupt);
         fs::write(&path, &whole).unwrap();
         node.restart();
         sender.check(&node);
 
-        // The way on without a backup.
+        // Without a backup, a repair loses at most the corrupt record.
         node.kill();
-        fs::write(&path, &damaged).unwrap();
-        fs::remove_file(storage(&node).join("log.synced")).unwrap();
+        copy(&corrupt, &node.data());
+        repair(&node);
         node.restart();
-        sender.acked.clear();
+        sender.acked.remove(sender.acked.len() / 2);
         sender.send_some(&node);
         sender.check(&node);
         node.kill();
@@ -223,6 +228,80 @@ fn what_a_failed_fsync_left_in_memory_is_written_again() {
     node.kill();
     // What a power cut leaves.
     copy(&shadow, &node.data());
+    node.restart();
+    sender.check(&node);
+}
+
+/// Linux reports the error to one thread; the next fsync succeeds although the bytes are gone.
+#[test]
+fn no_fsync_follows_a_failed_one_on_any_thread() {
+    for fault in ["/data/state/ fjall:worker", "/data/log/ fjall:worker", "/data/state/ state-lane"]
+    {
+        let mut node = start("epoll");
+        let mut sender = Sender { padding: Dice::seeded(1).bytes(400_000), ..Sender::default() };
+        assert!(sender.send(&node));
+        set_fault(&node, Some(&format!("late 5 {fault}")));
+        // Workers sync the journal when a memtable is full.
+        while sender.send(&node) {
+            assert!(sender.sent < 500, "{fault}: the node keeps acknowledging");
+        }
+        ends(&mut node, 0, &["the storage failed", "storage engine error", "Input/output error"]);
+        assert!(!node.log().contains("fsync after a failed one"), "{fault}");
+        set_fault(&node, None);
+        node.restart();
+        // Each sequence number is taken once, and only the last send may have been stored without a response.
+        let last = sender.acked.len() as u32;
+        let tail = node.api().history_from("reader", &Channel::person("writer"), last);
+        assert!(tail.len() <= 2 && Some(&tail[0].payload) == sender.acked.last(), "{fault}");
+    }
+}
+
+/// A stop flushes several keyspaces at once, so other workers are queued behind the one whose fsync fails.
+#[test]
+fn no_table_is_written_after_a_failed_fsync_of_the_journal() {
+    let mut node = start("io_uring");
+    set_fault(&node, Some("late 5 /data/state/ fjall:worker"));
+    let mut sender = Sender { padding: Dice::seeded(1).bytes(100_000), ..Sender::default() };
+    sender.send_some(&node);
+    assert!(!node.terminate().0.success());
+    assert!(!node.log().contains("fsync after a failed one"));
+    for keyspace in 1..=14 {
+        let tables = storage(&node).join(format!("state/keyspaces/{keyspace}/tables"));
+        assert_eq!(fs::read_dir(tables).unwrap().count(), 0, "keyspace {keyspace}");
+    }
+    set_fault(&node, None);
+    node.restart();
+    sender.check(&node);
+}
+
+#[test]
+fn a_failed_flush_stops_the_node_and_names_its_cause() {
+    let mut node = start("io_uring");
+    let mut sender = Sender { padding: Dice::seeded(1).bytes(100_000), ..Sender::default() };
+    sender.send_some(&node);
+    set_fault(&node, Some("write 28 /data/state/keyspaces/"));
+    // A stop flushes the memtables.
+    assert!(!node.terminate().0.success());
+    let log = node.log();
+    let failure = log.lines().find(|line| line.contains("the storage failed")).unwrap();
+    assert!(failure.contains("No space left on device"), "{failure}");
+    set_fault(&node, None);
+    node.restart();
+    sender.check(&node);
+}
+
+#[test]
+fn a_bad_block_of_a_write_ahead_log_matters_only_where_records_are() {
+    let mut node = start("io_uring");
+    let mut sender = Sender::default();
+    sender.send_some(&node);
+    node.kill();
+    let (path, place) = find(&node, sender.acked.last().unwrap());
+    let name = path.file_name().unwrap().to_str().unwrap();
+    set_fault(&node, Some(&format!("block 5 {name} {place}")));
+    node.launch();
+    ends(&mut node, 0, &[path.to_str().unwrap(), "is damaged"]);
+    set_fault(&node, Some(&format!("block 5 {name} {}", 10 << 20)));
     node.restart();
     sender.check(&node);
 }

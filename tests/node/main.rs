@@ -42,6 +42,7 @@ mod plugins;
 mod programs;
 mod receiver;
 mod released;
+mod repair;
 mod restart;
 mod routes;
 mod scripts;
