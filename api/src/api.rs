@@ -413,7 +413,7 @@ impl Api {
     }
 
     /// Whether the manager token allows the request. Health checks pass without it, so that a
-    /// container's check works (docs/settings.md#health).
+    /// container's check works (docs/health.md).
     fn may_pass(&self, headers: &HeaderMap, found: &Found) -> bool {
         !self.wants_manager_token()
             || matches!(found, Found::Row(row, _) if row.is_health)

@@ -56,7 +56,7 @@ pub struct GroupFigures {
     pub held: u64,
     /// Groups that are led and served here.
     pub leading: u64,
-    /// Groups without a leader that this node hears and that has a majority.
+    /// Groups without a reachable leader that has a quorum and makes progress.
     pub leaderless: u64,
     /// Replicas here that may not vote yet, because they began with nothing.
     pub non_voting: u64,

@@ -1,4 +1,4 @@
-//! Whether this node serves: /health, /healthz, /readyz (docs/settings.md#health).
+//! Whether this node serves: /health, /healthz, /readyz (docs/health.md).
 
 use http::StatusCode;
 use jindou_core::{
@@ -64,14 +64,16 @@ pub(crate) fn alive() -> ApiResult {
     Ok(value(&Good { status: "ok" }))
 }
 
-/// GET /readyz: 200 when everything is as it should be, else 503; the details in both cases.
+/// GET /readyz: 200 when this node can serve, else 503. The checks are details, also about other nodes.
 pub(crate) async fn ready(api: &Api) -> ApiResult {
     let mut health = api.node.health();
-    health.checks.extend(match api.node.figures().await {
+    let figures = api.node.figures().await;
+    let is_ready =
+        health.fault.is_none() && figures.as_ref().is_ok_and(|figures| figures.groups.failed == 0);
+    health.checks.extend(match figures {
         Ok(figures) => vec![peers(&figures.peers), replicas(&figures, api.node.slots())],
         Err(text) => vec![Check { name: "peers", ok: false, detail: text }],
     });
-    let is_ready = health.fault.is_none() && health.checks.iter().all(|check| check.ok);
     let body = Ready {
         status: if is_ready { "ok" } else { "error" },
         message: health.fault.map(|fault| fault.to_string()),

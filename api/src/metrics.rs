@@ -23,7 +23,7 @@ use crate::{
     api::Api,
     figures::ClusterFigures,
     http::HttpResponse,
-    node::{Io, Process},
+    node::{Fault, Io, Process},
     settings::ApiSettings,
     varz,
 };
@@ -268,7 +268,7 @@ pub(crate) async fn metrics(api: &Api) -> HttpResponse {
         Err(text) => return HttpResponse::text(StatusCode::SERVICE_UNAVAILABLE, TEXT, text),
     };
     let (io, process) = (api.node.io(), api.node.process());
-    match render(&shards, &figures, &io, &process, &api.settings) {
+    match render(&shards, &figures, &io, &process, api.node.health().fault, &api.settings) {
         Ok(text) => HttpResponse::text(StatusCode::OK, TEXT, text),
         Err(error) => {
             HttpResponse::text(StatusCode::INTERNAL_SERVER_ERROR, TEXT, error.to_string())
@@ -281,6 +281,7 @@ fn render(
     figures: &ClusterFigures,
     io: &[Io],
     process: &Process,
+    fault: Option<Fault>,
     settings: &ApiSettings,
 ) -> prometheus::Result<Vec<u8>> {
     let (attempts, version) = (&settings.login.attempts, &settings.version.version);
@@ -308,12 +309,17 @@ fn render(
     }
     cluster::put(&page, figures)?;
     for (name, value, help) in [
+        ("jindou_healthy", fault.is_none().into(), "1: this node can serve."),
+        ("jindou_disk_stalled", (fault == Some(Fault::DiskStalled)).into(), "1: writes hang."),
+        ("jindou_scrub_corrupt_files", process.corrupt_files, "Files that failed verification."),
+        ("jindou_scrub_last_pass_timestamp_seconds", process.scrubbed_at, "End of the last pass."),
         ("jindou_disk_free_bytes", process.volume_free, "Free space for the data directory."),
         ("jindou_disk_size_bytes", process.volume_size, "The file system of the data directory."),
     ] {
         page.put(Opts::new(name, help), Gauge, value)?;
     }
     for (name, value, help) in [
+        ("jindou_scrub_bytes_total", process.scrubbed_size, "Bytes that the scrub has verified."),
         ("jindou_disk_written_bytes_total", process.written_size, "Bytes written to disks."),
         ("jindou_log_fsyncs_total", process.fsyncs.total(), "Commits of the log, an fsync each."),
     ] {

@@ -48,7 +48,7 @@ pub trait Node {
     fn now(&self) -> Now;
     /// Fresh random bits, for client numbers that the back end left out.
     fn random(&self) -> u128;
-    /// Whether this node serves (docs/settings.md#health).
+    /// Whether this node serves (docs/health.md).
     fn health(&self) -> Health;
     /// Figures of the process, for /varz and /metrics.
     fn process(&self) -> Process;
@@ -180,6 +180,9 @@ pub enum Fault {
     /// The disk reported an error; this node cannot store.
     #[error("storage error")]
     Storage,
+    /// Writes to the disk do not complete.
+    #[error("disk stalled")]
+    DiskStalled,
 }
 
 /// One line of /readyz.
@@ -200,7 +203,7 @@ pub struct Health {
     pub fault: Option<Fault>,
     /// What a node that starts waits for; told by /health beside the fault.
     pub waiting: Option<String>,
-    /// Details for /readyz. One that is not `ok` makes /readyz red without touching /health.
+    /// Details for /readyz. They do not affect its status.
     pub checks: Vec<Check>,
 }
 
@@ -232,6 +235,12 @@ pub struct Process {
     pub volume_free: u64,
     /// What this process has had written to disks.
     pub written_size: u64,
+    /// Bytes that the background scrub has verified.
+    pub scrubbed_size: u64,
+    /// Files that failed their last verification.
+    pub corrupt_files: u64,
+    /// When the scrub last completed a pass, in Unix seconds; 0: never.
+    pub scrubbed_at: u64,
     /// How long commits of the log took, their fsync included.
     pub fsyncs: Durations,
     /// Whether sockets are served by io_uring (else epoll).

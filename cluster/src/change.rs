@@ -112,8 +112,12 @@ pub struct GroupStatus {
     pub may_vote: bool,
     /// Until when this leader serves reads; see [`jindou_core::effect::Event::Leases`].
     pub lease_ms: u64,
-    /// This node stops, and takes no leadership over.
+    /// Leadership should not be moved here: the node is stopping, or its disk is full or stalled recently.
     pub retiring: bool,
+    /// On the leader: entries are pending, and none has been applied for seconds.
+    pub stalled: bool,
+    /// On the leader: members that are seconds behind.
+    pub lagging: Vec<NodeId>,
 }
 
 impl Group {
@@ -155,7 +159,11 @@ impl Group {
             leading: self.is_leading(),
             may_vote: self.log.borrow().voting().may_vote(),
             lease_ms: self.lease_ms.get(),
-            retiring: self.is_paused() || self.liveness.retiring.get(),
+            retiring: self.is_paused()
+                || self.liveness.retiring.get()
+                || self.liveness.now_ms() < self.liveness.avoided_until_ms.get(),
+            stalled: self.progress.borrow().is_stalled(),
+            lagging: self.progress.borrow().lagging(),
         }
     }
 

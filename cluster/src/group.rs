@@ -26,6 +26,7 @@ use crate::{
     lease::Acks,
     liveness::Liveness,
     log_store::{LogCore, LogStore},
+    progress::Progress,
     proposal::responder,
     recovery::is_refusal,
     router::Router,
@@ -57,6 +58,7 @@ pub(crate) struct Group {
     pub(crate) liveness: Rc<Liveness>,
     pub(crate) positions: Arc<Positions>,
     pub(crate) election: Election,
+    pub(crate) progress: RefCell<Progress>,
     /// The highest vote of an established leader that openraft was given, by a peer or from disk.
     pub(crate) named: Cell<Option<Vote>>,
     /// The leader that is none any more: its node has started again since.
@@ -130,6 +132,7 @@ impl Group {
             liveness,
             positions,
             election,
+            progress: RefCell::default(),
             named: Cell::new(None),
             gone: Cell::new(None),
             lease_ms: Cell::new(0),

@@ -45,6 +45,7 @@ mod network;
 mod opening;
 mod pause;
 pub mod placement;
+mod progress;
 mod proposal;
 mod record;
 mod recovery;

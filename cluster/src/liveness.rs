@@ -47,6 +47,8 @@ pub(crate) struct Liveness {
     pub(crate) elections: Cell<u64>,
     /// This node stops: it takes no leadership over.
     pub(crate) retiring: Cell<bool>,
+    /// See [`crate::Groups::avoid_leading`].
+    pub(crate) avoided_until_ms: Cell<u64>,
     /// Nodes that are to lead nothing.
     pub(crate) drained: RefCell<BTreeSet<NodeId>>,
 }
@@ -63,6 +65,7 @@ impl Liveness {
             peers: RefCell::default(),
             elections: Cell::new(0),
             retiring: Cell::new(false),
+            avoided_until_ms: Cell::new(0),
             drained: RefCell::default(),
         }
     }

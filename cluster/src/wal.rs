@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use jindou_storage::{Outcome, StorageError, Wal, WalWrite};
+use jindou_storage::{Outcome, StorageError, Wal, WalWrite, stall::InFlight};
 use monoio::{buf::IoBufMut as _, fs::File};
 use openraft::AsyncRuntime as _;
 
@@ -73,6 +73,7 @@ impl WalWriter {
             let next = self.wal.borrow_mut().next_write();
             match next {
                 Ok(Some(write)) => {
+                    let _in_flight = InFlight::begin();
                     let written = self.write(write).await;
                     self.answer(&written);
                 }

@@ -1,13 +1,13 @@
 //! What the links tell the groups, and what time does to them.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Duration};
 
 use jindou_core::{
     effect::Event,
     id::{NodeId, SlotId},
 };
 
-use crate::{group::Group, groups::Groups, runtime::spawn};
+use crate::{group::Group, groups::Groups, liveness::millis, runtime::spawn};
 
 /// How often [`Groups::tick`] wants to be called when nothing is due.
 const TICK_MS: u64 = 100;
@@ -71,6 +71,7 @@ impl Groups {
                 self.leave(group);
                 continue;
             }
+            group.observe_progress(now_ms);
             if group.is_alone() || !group.runs() {
                 continue;
             }
@@ -85,6 +86,12 @@ impl Groups {
             (self.0.setup.sink)(Event::Leases(leases));
         }
         due_ms
+    }
+
+    /// Keeps the rebalancer from moving leadership here for a while. The replicas still vote, and may win elections.
+    pub fn avoid_leading(&self, duration: Duration) {
+        let liveness = &self.0.liveness;
+        liveness.avoided_until_ms.set(liveness.now_ms() + millis(duration));
     }
 
     /// Its leader says that this replica is none.

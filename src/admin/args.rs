@@ -12,6 +12,7 @@ use clap::{Args, Subcommand};
     Examples:\n  \
     jindou cluster status\n  \
     jindou cluster status --server http://10.0.0.2:5001 --token SECRET\n  \
+    jindou cluster wait                     between the nodes of a rolling restart\n  \
     jindou cluster move 17 1001 1004        slot 17: node 1004 takes the place of 1001\n  \
     jindou cluster drain 1002               others lead from now on: node 1002 may be stopped\n  \
     jindou cluster resume 1002              it leads its share again\n  \
@@ -36,8 +37,19 @@ pub struct ClusterArgs {
 /// What to do with the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum ClusterCommand {
-    /// Show nodes and slots; exit status 1 when a slot has no leader
+    /// Show nodes and slots; exit status 1 when a slot or the metadata group is unavailable
     Status,
+    /// Wait until it is safe to restart the next node
+    ///
+    /// Succeeds once all nodes are online and every Raft group has a leader and all its replicas in sync.
+    Wait {
+        /// How long that must hold; nginx avoids a restarted node for 10 s by default
+        #[arg(long, value_name = "SECONDS", default_value_t = 11)]
+        stable: u64,
+        /// Fail if the cluster is not in that state after this time
+        #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+        timeout: u64,
+    },
     /// Give a slot from one node to another
     ///
     /// Where both hold a copy and FROM leads, TO takes the lead. Else TO gets a copy, and when it

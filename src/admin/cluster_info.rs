@@ -13,6 +13,8 @@ pub(super) struct ClusterInfo {
     slot_replica_count: usize,
     nodes: Vec<Node>,
     slots: Vec<Slot>,
+    /// Absent on a single node and on earlier releases.
+    metadata: Option<Slot>,
     missing: Option<String>,
     /// The members on the other side of a history fork.
     pub(super) diverged: Vec<u16>,
@@ -80,6 +82,8 @@ struct Slot {
     learners: Vec<u64>,
     empty: Vec<u64>,
     changing: bool,
+    lagging: Vec<u64>,
+    stalled: bool,
 }
 
 impl Node {
@@ -171,7 +175,9 @@ impl ClusterInfo {
     /// The nodes that answer and have a copy of a slot.
     fn live_copies(&self, slot: &Slot) -> impl Iterator<Item = u64> {
         let is_online = move |id: &u64| self.node(*id).is_some_and(|node| node.online);
-        slot.replicas.iter().copied().filter(move |id| is_online(id) && !slot.empty.contains(id))
+        slot.replicas.iter().copied().filter(move |id| {
+            is_online(id) && !slot.empty.contains(id) && !slot.lagging.contains(id)
+        })
     }
 
     /// How many slots have too few copies on nodes that answer.
@@ -182,11 +188,58 @@ impl ClusterInfo {
 
     /// How many slots take no writes when a node stops: they need more than half of their copies.
     pub(super) fn halted_without(&self, node: u64) -> usize {
-        let halts = |slot: &&Slot| {
-            let left = self.live_copies(slot).filter(|id| *id != node).count();
-            left <= slot.replicas.len() / 2
-        };
-        self.slots.iter().filter(halts).count()
+        self.slots.iter().filter(|slot| self.needs(slot, node)).count()
+    }
+
+    /// Whether the metadata group loses its quorum when a node stops.
+    pub(super) fn metadata_needs(&self, node: u64) -> bool {
+        self.metadata.as_ref().is_some_and(|group| self.needs(group, node))
+    }
+
+    fn needs(&self, slot: &Slot, node: u64) -> bool {
+        self.live_copies(slot).filter(|id| *id != node).count() <= slot.replicas.len() / 2
+    }
+
+    /// Names the slots with a property, and the metadata group if it has it.
+    fn describe(&self, state: &str, matches: impl Fn(&Slot) -> bool) -> Option<String> {
+        let count = self.slots.iter().filter(|slot| matches(slot)).count();
+        match (count, self.metadata.as_ref().is_some_and(matches)) {
+            (0, false) => None,
+            (0, true) => Some(format!("the metadata group is {state}")),
+            (_, false) => Some(format!("{count} slots are {state}")),
+            (_, true) => Some(format!("{count} slots and the metadata group are {state}")),
+        }
+    }
+
+    /// What has no leader or makes no progress.
+    pub(super) fn unavailable(&self) -> Option<String> {
+        self.describe("unavailable", |slot| slot.leader == 0 || slot.stalled)
+    }
+
+    /// Why the cluster does not have its full redundancy.
+    pub(super) fn restart_blocker(&self) -> Option<String> {
+        let offline = self.nodes.iter().find(|node| !node.online);
+        offline
+            .map(|node| format!("node {} is offline", node.id))
+            .or_else(|| self.unavailable())
+            .or_else(|| {
+                self.describe("under-replicated", |slot| {
+                    self.live_copies(slot).count() < self.copies_wanted()
+                })
+            })
+            // The metadata group has permanent learners.
+            .or_else(|| {
+                self.describe("moving", |slot| {
+                    slot.changing || (slot.id != u16::MAX && !slot.learners.is_empty())
+                })
+            })
+    }
+
+    /// Whether any one node can stop without a loss of quorum.
+    pub(super) fn tolerates_a_failure(&self) -> bool {
+        self.nodes
+            .iter()
+            .all(|node| self.halted_without(node.id) == 0 && !self.metadata_needs(node.id))
     }
 
     /// What a drained node waits for; nothing when others lead all slots. One without a leader may yet be led
@@ -194,7 +247,8 @@ impl ClusterInfo {
     pub(super) fn left_to_drain(&self, node: u64) -> Option<String> {
         let (leads, without) = (self.share(node).leads, self.without_leader().len());
         if (leads, without) == (0, 0) {
-            return None;
+            let group = self.metadata.as_ref().filter(|group| [0, node].contains(&group.leader));
+            return group.map(|_| "waiting for another node to lead the metadata group".to_owned());
         }
         let missing = self.missing().map(|missing| format!(": {}", missing.escape_debug()));
         let missing = missing.unwrap_or_default();

@@ -8,6 +8,7 @@ mod args;
 mod cluster_info;
 mod fork;
 mod verify;
+mod wait;
 
 use std::io::Write;
 use std::time::Duration;
@@ -87,6 +88,10 @@ impl Server {
     ) -> anyhow::Result<()> {
         match command {
             ClusterCommand::Status => self.status(out),
+            ClusterCommand::Wait { stable, timeout } => {
+                let [stable, timeout] = [*stable, *timeout].map(Duration::from_secs);
+                self.wait_until_stable(stable, timeout, out, pause)
+            }
             ClusterCommand::Move { slot, from, to } => {
                 let body = format!(r#"{{"migrate_from":{from},"migrate_to":{to}}}"#);
                 self.ask("POST", &format!("/cluster/slots/{slot}/migrate"), &body)?;
@@ -106,6 +111,10 @@ impl Server {
                     halted == 0,
                     "node {node} leads nothing; do not stop it: {halted} slots would lose their \
                      majority and take no writes"
+                );
+                ensure!(
+                    !cluster_info.metadata_needs((*node).into()),
+                    "node {node} leads nothing; do not stop it: the metadata group would lose its quorum"
                 );
                 writeln!(
                     out,
@@ -176,7 +185,7 @@ impl Server {
         }
         let without = cluster_info.without_leader();
         if without.is_empty() {
-            return Ok(());
+            return cluster_info.unavailable().map_or(Ok(()), |text| Err(anyhow!(text)));
         }
         let mut named: Vec<_> = without.iter().take(NAMED_MAX).map(u16::to_string).collect();
         if without.len() > NAMED_MAX {

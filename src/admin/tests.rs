@@ -234,6 +234,47 @@ fn a_drained_node_that_others_need_must_not_be_stopped() {
     assert!(outcome.unwrap_err().contains("do not stop it: 1 slots"));
 }
 
+/// Node 1002 is drained and leads no slot; the metadata group has these fields.
+fn with_metadata(fields: &str) -> (u16, String) {
+    let (status, body) = info(Some(5), r#"{"leader":1001,"replicas":[1001,1002,1003]}"#);
+    let group = format!(r#"{{"metadata":{{"id":65535,"replicas":[1001,1002,1003],{fields}}},"#);
+    (status, body.replacen('{', &group, 1))
+}
+
+#[test]
+fn drain_and_status_consider_the_metadata_group() {
+    let answers = [
+        ok(),
+        with_metadata(r#""leader":1002"#),
+        with_metadata(r#""leader":1001,"lagging":[1003]"#),
+    ];
+    let (out, outcome, _) = play(&ClusterCommand::Drain { node: 1002 }, answers);
+    assert_eq!(out, "waiting for another node to lead the metadata group\n");
+    assert!(outcome.unwrap_err().ends_with("the metadata group would lose its quorum"));
+    let (_, outcome, _) =
+        play(&ClusterCommand::Status, [with_metadata(r#""leader":1001,"stalled":true"#)]);
+    assert_eq!(outcome.unwrap_err(), "the metadata group is unavailable");
+}
+
+#[test]
+fn wait_returns_only_with_full_redundancy() {
+    let wait = |timeout| ClusterCommand::Wait { stable: 0, timeout };
+    let lagging = || with_metadata(r#""leader":1001,"lagging":[1003]"#);
+    let answers = [
+        refused("starting"),
+        refused("starting"),
+        lagging(),
+        with_metadata(r#""leader":1001,"learners":[1004]"#),
+    ];
+    let (out, outcome, _) = play(&wait(60), answers);
+    assert_eq!((out.lines().count(), outcome), (3, Ok(())), "{out}");
+    let error = |timeout, answers: Vec<_>| play(&wait(timeout), answers).1.unwrap_err();
+    assert_eq!(error(0, vec![lagging()]), "timed out: the metadata group is under-replicated");
+    assert!(error(60, vec![(401, String::new()); 2]).contains("token"));
+    let two = info(None, r#"{"leader":1001,"replicas":[1001,1003]}"#);
+    assert!(error(60, vec![two]).ends_with("a restart interrupts service"));
+}
+
 #[test]
 fn a_removal_is_watched_until_the_node_is_gone() {
     let command = ClusterCommand::Remove { node: 1002, no_wait: false };

@@ -20,8 +20,10 @@ use super::{disk_space::DiskSpace, webhook};
 use crate::{plugins, systemd};
 
 /// How long a slot may be without a leader before it counts against this node: an election is the
-/// cluster's matter, a longer silence means that this node is cut off (docs/settings.md#health).
+/// cluster's matter, a longer silence means that this node is cut off (docs/health.md).
 const GRACE_MS: u64 = 3_000;
+/// The groups are polled every few seconds. An older result means that a shard of this node is stuck.
+const POLL_AGE_MAX_MS: u64 = 8_000;
 /// A slot that has never been served or routed.
 const NEVER: u64 = 0;
 /// A slot that is served or routed.
@@ -38,8 +40,12 @@ pub(super) struct NodeHealth {
     last_leaders: Mutex<BTreeMap<SlotId, NodeId>>,
     /// How often that was another node than before.
     leader_changes: AtomicU64,
-    /// Other nodes that are not reached.
-    away: Mutex<BTreeSet<NodeId>>,
+    /// Other nodes whose links are up.
+    reached: Mutex<BTreeSet<NodeId>>,
+    /// Groups that the last poll found unavailable, and since when; [`NEVER`] until a poll has found them available.
+    unavailable: Mutex<BTreeMap<SlotId, u64>>,
+    polled_ms: AtomicU64,
+    disk_stalled: AtomicBool,
     origin: Instant,
     draining: AtomicBool,
     /// What a node that starts waits for.
@@ -75,7 +81,16 @@ impl NodeHealth {
             leaders: Mutex::default(),
             last_leaders: Mutex::default(),
             leader_changes: AtomicU64::new(0),
-            away: Mutex::default(),
+            reached: Mutex::default(),
+            unavailable: Mutex::new(
+                (0..slot_count)
+                    .map(SlotId)
+                    .chain([CLUSTER_SLOT])
+                    .map(|slot| (slot, NEVER))
+                    .collect(),
+            ),
+            polled_ms: AtomicU64::new(0),
+            disk_stalled: AtomicBool::new(false),
             origin: Instant::now(),
             draining: AtomicBool::new(false),
             waiting: RwLock::default(),
@@ -106,7 +121,7 @@ impl NodeHealth {
         match elsewhere {
             Some(node) => {
                 leaders.insert(slot, node);
-                self.set_served(slot, !lock(&self.away).contains(&node));
+                self.set_served(slot, lock(&self.reached).contains(&node));
             }
             None => {
                 leaders.remove(&slot);
@@ -139,8 +154,8 @@ impl NodeHealth {
             lock(&self.strangers).remove(&node);
         }
         let leaders = lock(&self.leaders);
-        let mut away = lock(&self.away);
-        let is_news = if reached { away.remove(&node) } else { away.insert(node) };
+        let mut nodes = lock(&self.reached);
+        let is_news = if reached { nodes.insert(node) } else { nodes.remove(&node) };
         if is_news {
             for (slot, _) in leaders.iter().filter(|(_, leader)| **leader == node) {
                 self.set_served(*slot, reached);
@@ -161,6 +176,62 @@ impl NodeHealth {
             let lost_at = self.now_ms();
             let _ = place.compare_exchange(NOW, lost_at, Ordering::AcqRel, Ordering::Relaxed);
         }
+    }
+
+    /// Records a poll of all leaders: these groups have none with a quorum, or make no progress.
+    pub(super) fn set_unavailable(&self, slots: &[SlotId]) {
+        let now_ms = self.now_ms();
+        let mut known = lock(&self.unavailable);
+        let previous_ms = self.polled_ms.swap(now_ms, Ordering::Relaxed);
+        *known =
+            slots.iter().map(|slot| (*slot, known.get(slot).copied().unwrap_or(now_ms))).collect();
+        let is_due = |since_ms: u64| {
+            since_ms != NEVER && (previous_ms..now_ms).contains(&(since_ms + GRACE_MS))
+        };
+        let groups: Vec<u16> = known
+            .iter()
+            .filter(|(_, since_ms)| is_due(**since_ms))
+            .map(|(slot, _)| slot.0)
+            .collect();
+        if !groups.is_empty() {
+            tracing::error!(
+                ?groups,
+                "Raft groups unavailable: no leader with a quorum, or no progress"
+            );
+        }
+    }
+
+    /// Groups that polls have found unavailable for longer than an election takes.
+    fn unavailable(&self) -> BTreeSet<SlotId> {
+        let known = lock(&self.unavailable);
+        let polled_ms = self.polled_ms.load(Ordering::Relaxed);
+        let overdue = known
+            .iter()
+            .filter(|(_, since_ms)| **since_ms == NEVER || polled_ms > **since_ms + GRACE_MS);
+        overdue.map(|(slot, _)| *slot).collect()
+    }
+
+    /// Each group with [`NOW`], [`NEVER`], or the time when its leader was lost. An unavailable one counts as [`NEVER`].
+    fn groups(&self) -> impl Iterator<Item = (SlotId, u64)> {
+        let unavailable = self.unavailable();
+        let ids = (0..).map(SlotId).take(self.slots.len() - 1).chain([CLUSTER_SLOT]);
+        ids.zip(&self.slots).map(move |(slot, state)| {
+            (slot, if unavailable.contains(&slot) { NEVER } else { state.load(Ordering::Acquire) })
+        })
+    }
+
+    /// The groups that this node cannot use now.
+    pub(super) fn unserved(&self) -> BTreeSet<SlotId> {
+        self.groups().filter(|(_, state)| *state != NOW).map(|(slot, _)| slot).collect()
+    }
+
+    /// Returns the previous value.
+    pub(super) fn set_disk_stalled(&self, is_stalled: bool) -> bool {
+        self.disk_stalled.swap(is_stalled, Ordering::Relaxed)
+    }
+
+    pub(super) fn is_disk_stalled(&self) -> bool {
+        self.disk_stalled.load(Ordering::Relaxed)
     }
 
     /// The node is told to stop.
@@ -222,8 +293,8 @@ impl NodeHealth {
     pub(super) fn report(&self) -> Health {
         let now_ms = self.now_ms();
         let (mut served, mut lost) = (0, 0);
-        for slot in &self.slots {
-            match slot.load(Ordering::Acquire) {
+        for (_, state) in self.groups() {
+            match state {
                 NOW => served += 1,
                 NEVER => lost += 1,
                 since => lost += usize::from(now_ms.saturating_sub(since) > GRACE_MS),
@@ -237,15 +308,20 @@ impl NodeHealth {
                 strangers.iter().map(|(node, said)| format!(". Node {} says: {said}", node.0));
             text + &said.collect::<String>()
         });
+        let is_stuck = now_ms > self.polled_ms.load(Ordering::Relaxed) + POLL_AGE_MAX_MS;
+        let missing = missing
+            .or_else(|| is_stuck.then(|| "a shard of this node is not responding".to_owned()));
         let groups = self.slots.len();
         let fault = match self.fault() {
             Some(_) => Some(Fault::Storage),
+            None if self.is_disk_stalled() => Some(Fault::DiskStalled),
             None if self.is_draining() => Some(Fault::Draining),
             None if lost == groups => Some(Fault::NoSlots),
             None if lost > 0 || missing.is_some() => Some(Fault::NotReady),
             None => None,
         };
-        let storage = self.fault();
+        let storage =
+            self.fault().or(self.is_disk_stalled().then_some("writes are not completing"));
         let mut checks = vec![
             Check {
                 name: "slots",
@@ -277,9 +353,46 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use super::*;
 
+    fn polled(slot_count: u16) -> NodeHealth {
+        let health = NodeHealth::new(slot_count, true, 0);
+        health.set_unavailable(&[]);
+        health
+    }
+
+    #[test]
+    fn a_leader_remembered_from_disk_counts_only_once_confirmed() {
+        let health = NodeHealth::new(0, true, 0);
+        health.set_leader(CLUSTER_SLOT, Some(NodeId(2)), false);
+        assert!(!health.is_ready());
+        health.set_reached(NodeId(2), true);
+        health.set_unavailable(&[CLUSTER_SLOT]);
+        assert_eq!(health.report().fault, Some(Fault::NoSlots));
+        health.set_unavailable(&[]);
+        assert_eq!(health.report().fault, None);
+    }
+
+    #[test]
+    fn a_stuck_group_or_shard_is_unhealthy_although_leaders_are_known() {
+        let mut health = polled(1);
+        health.set_leader(SlotId(0), None, true);
+        health.set_leader(CLUSTER_SLOT, None, true);
+        health.set_unavailable(&[SlotId(0)]);
+        assert_eq!(health.report().fault, None);
+        health.origin -= std::time::Duration::from_millis(GRACE_MS + 10);
+        health.set_unavailable(&[SlotId(0)]);
+        assert_eq!(
+            (health.report().fault, health.unserved()),
+            (Some(Fault::NotReady), [SlotId(0)].into())
+        );
+        health.set_unavailable(&[]);
+        assert_eq!(health.report().fault, None);
+        health.origin -= std::time::Duration::from_millis(POLL_AGE_MAX_MS + 10);
+        assert_eq!(health.report().fault, Some(Fault::NotReady));
+    }
+
     #[test]
     fn health_is_red_until_every_group_is_served_and_after_a_fault() {
-        let health = NodeHealth::new(2, true, 0);
+        let health = polled(2);
         assert_eq!(health.report().fault, Some(Fault::NoSlots));
         health.set_served(SlotId(0), true);
         assert_eq!(health.report().fault, Some(Fault::NotReady));
@@ -299,7 +412,7 @@ mod tests {
 
     #[test]
     fn an_election_is_not_held_against_the_node_a_longer_silence_is() {
-        let mut health = NodeHealth::new(1, true, 0);
+        let mut health = polled(1);
         health.set_served(SlotId(0), true);
         health.set_served(CLUSTER_SLOT, true);
         health.set_served(SlotId(0), false);
@@ -315,7 +428,7 @@ mod tests {
 
     #[test]
     fn a_leader_counts_while_its_node_is_reached() {
-        let health = NodeHealth::new(1, true, 0);
+        let health = polled(1);
         health.set_leader(CLUSTER_SLOT, None, true);
         health.set_reached(NodeId(2), false);
         health.set_leader(SlotId(0), Some(NodeId(2)), false);
@@ -324,13 +437,14 @@ mod tests {
         assert!(health.is_ready());
         health.set_reached(NodeId(2), false);
         assert!(!health.is_ready());
+        health.set_reached(NodeId(3), true);
         health.set_leader(SlotId(0), Some(NodeId(3)), false);
         assert!(health.is_ready());
     }
 
     #[test]
     fn a_change_of_leaders_counts_and_the_first_leader_does_not() {
-        let health = NodeHealth::new(2, true, 0);
+        let health = polled(2);
         for (slot, leader) in [(0, 1), (1, 2), (0, 1), (0, 3), (1, 2), (0, 1)] {
             health.note_leader(SlotId(slot), NodeId(leader));
         }
@@ -339,7 +453,7 @@ mod tests {
 
     #[test]
     fn without_a_majority_it_is_red_and_says_who_is_missing() {
-        let mut health = NodeHealth::new(1, true, 0);
+        let mut health = polled(1);
         health.set_leader(SlotId(0), None, true);
         health.set_leader(CLUSTER_SLOT, None, true);
         health.set_missing(Some("until node 2 is back".into()));
@@ -358,7 +472,7 @@ mod tests {
 
     #[test]
     fn what_it_waits_for_stands_in_the_details() {
-        let health = NodeHealth::new(1, true, 0);
+        let health = polled(1);
         health.set_waiting(Some("waiting for node 2".into()));
         let told =
             |health: &NodeHealth| health.report().waiting.as_deref() == Some("waiting for node 2");

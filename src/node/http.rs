@@ -22,7 +22,7 @@ use jindou_core::{
     request::{Failure, Reply, Request, Target},
 };
 use jindou_net::{Counters, Handle, HttpRequest, HttpResponse, HttpService, LocalBoxFuture};
-use jindou_storage::LogStorage;
+use jindou_storage::Storage;
 
 use super::{
     Running,
@@ -51,7 +51,7 @@ pub(super) struct Facts {
     pub(super) shard_count: u16,
     pub(super) health: Arc<NodeHealth>,
     pub(super) running: Arc<OnceLock<Running>>,
-    pub(super) log: Arc<dyn LogStorage>,
+    pub(super) storage: Arc<Storage>,
     pub(super) prometheus: Prometheus,
     pub(super) testers: Testers,
     pub(super) programs: Programs,
@@ -60,7 +60,14 @@ pub(super) struct Facts {
 
 impl Facts {
     pub(super) fn process(&self) -> Process {
-        Process { fsyncs: self.log.fsyncs(), ..process::read(&self.health) }
+        let scrub = self.storage.scrub_stats();
+        Process {
+            fsyncs: self.storage.log().fsyncs(),
+            scrubbed_size: scrub.bytes,
+            corrupt_files: scrub.corrupt_files,
+            scrubbed_at: scrub.last_pass_unix_s,
+            ..process::read(&self.health)
+        }
     }
 
     pub(super) fn io(&self) -> Vec<Io> {

@@ -5,6 +5,7 @@ mod certificate;
 mod cluster;
 mod datasource;
 mod disk_space;
+mod disk_watchdog;
 mod executor;
 mod files;
 mod guard;
@@ -107,7 +108,8 @@ pub fn run(
     let storage =
         open_storage(config, slots, (files, wal_count), &health, &guard, senders, &running)?;
     let storage = Arc::new(storage);
-    let cluster = ClusterParts::new(cluster, &storage, files.nodes())?;
+    let cluster = ClusterParts::new(cluster, &storage, &health, files.nodes())?;
+    disk_watchdog::start(&config.data_dir, health.clone())?;
     process::count_disk(config.data_dir.clone(), health.clone())?;
     space_monitor.start()?;
     let webhooks = Webhooks::start(config, &trusted, shard_count, &running, &health)?;

@@ -197,7 +197,7 @@ async fn run_to_end(
     parts.jwts.iter().for_each(|jwts| jwts.listen(&handle, id.0.into()));
     let driver = Driver::new(context, rules, executor)?;
     let _keeping = memory::keep_freed();
-    keep_time(&handle, &groups, fail.clone());
+    keep_time(&handle, &groups, host.clone(), fail.clone());
     let opening = async {
         serve(&handle, id, &parts, (&control, &host), fail)?;
         control.bootstrap(&parts.slots_of(id)).await.map_err(anyhow::Error::msg)?;
@@ -258,7 +258,12 @@ fn sink(handle: &Handle, cluster: &ClusterParts, health: Arc<NodeHealth>) -> Sin
 
 /// Lets time pass for the groups. One that has stopped by itself ends the node: the others take it
 /// for alive, and would wait for its slot for ever.
-fn keep_time(handle: &Handle, groups: &Groups, fail: impl Fn(&anyhow::Error) + 'static) {
+fn keep_time(
+    handle: &Handle,
+    groups: &Groups,
+    host: Rc<NodeHost>,
+    fail: impl Fn(&anyhow::Error) + 'static,
+) {
     let (handle, groups) = (handle.clone(), groups.clone());
     let mut gave_ms = 0;
     drop(Runtime::spawn(async move {
@@ -271,6 +276,7 @@ fn keep_time(handle: &Handle, groups: &Groups, fail: impl Fn(&anyhow::Error) + '
             if groups.failed() > 0 {
                 return fail(&anyhow::anyhow!("a group has stopped"));
             }
+            host.withdraw_if_stalled();
             let next_ms = groups.tick(now_ms);
             let pause_ms = next_ms.saturating_sub(now_ms).clamp(TICK_MIN_MS, TICK_MAX_MS);
             // For the usual tick. A deadline is only looked at once more, a little early.
@@ -325,7 +331,7 @@ fn serve(
         shard_count: parts.settings.shard_count,
         health: parts.health.clone(),
         running: parts.running.clone(),
-        log: parts.storage.log(),
+        storage: parts.storage.clone(),
         prometheus: parts.prometheus.clone(),
         testers: parts.testers.clone(),
         programs: parts.programs.clone(),
@@ -344,6 +350,7 @@ fn serve(
     let _ = host.api.set(Rc::downgrade(&api));
     if id == ShardId(0) {
         keep_samples(handle, &api);
+        drop(Runtime::spawn(operator.clone().monitor_groups()));
         if parts.api.draws_manager_token {
             drop(Runtime::spawn(operator.draw_manager_token()));
         }

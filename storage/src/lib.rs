@@ -71,6 +71,7 @@ mod merger;
 pub mod salvage;
 mod scan;
 mod scrub;
+pub mod stall;
 pub mod state;
 mod storage;
 mod synced;

@@ -189,6 +189,7 @@ fn health_tells_what_this_node_cannot_do() {
         (Fault::NotReady, "slot not ready"),
         (Fault::Draining, "draining"),
         (Fault::Storage, "storage error"),
+        (Fault::DiskStalled, "disk stalled"),
     ] {
         let fixture = with_health(Health { fault: Some(fault), ..Health::default() });
         let body = format!(r#"{{"message":"{text}","status":"error"}}"#);
@@ -201,8 +202,8 @@ fn health_tells_what_this_node_cannot_do() {
     let fixture = with_health(Health { checks: vec![check], ..Health::default() });
     assert_eq!(fixture.get("/health"), ok);
     let slots = r#"{"name":"slots","ok":false,"detail":"63 of 64"}"#;
-    let body = format!(r#"{{"status":"error","checks":[{slots},{alone}"#);
-    assert_eq!(fixture.get("/readyz"), (503, body));
+    let body = format!(r#"{{"status":"ok","checks":[{slots},{alone}"#);
+    assert_eq!(fixture.get("/readyz"), (200, body));
 }
 
 #[test]

@@ -169,6 +169,9 @@ struct InfoJson<'a> {
     nodes: Vec<InfoNodeJson<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     slots: Vec<InfoSlotJson>,
+    /// Not v2's: the metadata group, in a cluster of several nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata: Option<InfoSlotJson>,
     /// Not v2's: what must come back before writes are taken again.
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<&'a str>,
@@ -221,6 +224,12 @@ struct InfoSlotJson {
     /// Not v2's: its voters or its leader are being changed.
     #[serde(skip_serializing_if = "is_zero")]
     changing: bool,
+    /// Not v2's: replicas that are seconds behind.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lagging: Vec<u64>,
+    /// Not v2's: the leader makes no progress.
+    #[serde(skip_serializing_if = "is_zero")]
+    stalled: bool,
 }
 
 /// GET /cluster/info: the whole document.
@@ -241,19 +250,18 @@ pub(crate) async fn info(api: &Api) -> ApiResult {
             app_version: version(&view, node),
         })
         .collect();
-    let slots = view
-        .numbered()
-        .map(|(id, slot)| InfoSlotJson {
-            id,
-            leader: number(slot.leader),
-            term: slot.term,
-            replicas: numbers(&slot.voters),
-            learners: numbers(&slot.learners),
-            empty: numbers(&slot.empty),
-            status: slots::status(slot).0,
-            changing: slot.changing,
-        })
-        .collect();
+    let slot_json = |(id, slot): (u16, &SlotView)| InfoSlotJson {
+        id,
+        leader: number(slot.leader),
+        term: slot.term,
+        replicas: numbers(&slot.voters),
+        learners: numbers(&slot.learners),
+        empty: numbers(&slot.empty),
+        status: slots::status(slot).0,
+        changing: slot.changing,
+        lagging: numbers(&slot.lagging),
+        stalled: slot.is_stalled,
+    };
     Ok(value(&InfoJson {
         version: view.version,
         slot_count: view.slot_count,
@@ -262,7 +270,8 @@ pub(crate) async fn info(api: &Api) -> ApiResult {
         channel_replica_count: view.replica_count,
         term: view.term,
         nodes,
-        slots,
+        slots: view.numbered().map(slot_json).collect(),
+        metadata: (view.nodes.len() > 1).then(|| slot_json((view.metadata.slot.0, &view.metadata))),
         missing: view.missing.as_deref(),
         diverged: numbers(&api.node.diverged_members()),
     }))

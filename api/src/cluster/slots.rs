@@ -18,11 +18,17 @@ struct SlotJson {
     log_index: u64,
     status: u8,
     status_format: &'static str,
+    /// Not v2's; absent for a healthy slot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    health: Option<&'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    out_of_sync: Vec<u64>,
 }
 
 impl SlotJson {
-    fn new((id, slot): (u16, &SlotView)) -> Self {
+    fn new(view: &ClusterView, (id, slot): (u16, &SlotView)) -> Self {
         let (status, status_format) = status(slot);
+        let out_of_sync = slot.voters.iter().filter(|voter| !view.is_in_sync(slot, **voter));
         Self {
             id,
             leader_id: number(slot.leader),
@@ -33,6 +39,12 @@ impl SlotJson {
             log_index: slot.last,
             status,
             status_format,
+            health: if slot.leader.is_none() || slot.is_stalled {
+                Some("unavailable")
+            } else {
+                view.is_degraded(slot).then_some("degraded")
+            },
+            out_of_sync: out_of_sync.map(|voter| voter.0).collect(),
         }
     }
 }
@@ -61,7 +73,7 @@ pub(crate) async fn slots(api: &Api, call: &Call) -> ApiResult {
         if found.len() == max {
             return Err(Refusal::TooMany { what: "ids", max });
         }
-        found.push(SlotJson::new(slot_of(&view, id)?));
+        found.push(SlotJson::new(&view, slot_of(&view, id)?));
     }
     Ok(value(&found))
 }
@@ -74,7 +86,8 @@ struct AllSlotsJson {
 
 /// GET /cluster/allslot.
 pub(crate) async fn all_slots(api: &Api) -> ApiResult {
-    let data: Vec<_> = view(api).await?.numbered().map(SlotJson::new).collect();
+    let view = view(api).await?;
+    let data: Vec<_> = view.numbered().map(|slot| SlotJson::new(&view, slot)).collect();
     Ok(value(&AllSlotsJson { total: data.len(), data }))
 }
 

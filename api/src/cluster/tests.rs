@@ -32,6 +32,8 @@ pub(crate) fn slot_view(slot: u16, leader: u64, voters: &[u64]) -> SlotView {
         empty: Vec::new(),
         last: 40 + u64::from(slot),
         changing: false,
+        lagging: Vec::new(),
+        is_stalled: false,
     }
 }
 
@@ -50,6 +52,7 @@ pub(crate) fn three() -> ClusterView {
             slot_view(0, 1001, &[1001, 1002, 1003]),
             slot_view(1, 1002, &[1002, 1003, 1001]),
         ],
+        metadata: slot_view(u16::MAX, 1002, &[1001, 1002, 1003]),
         missing: None,
     }
 }
@@ -141,7 +144,7 @@ fn slots_are_shown_as_asked() {
     let fixture = seeing(view);
     let zero = r#"{"id":0,"leader_id":1001,"term":7,"replicas":[1001,1002,1003],"channel_count":0,"log_index":40,"status":2,"status_format":"领导者转移中"}"#;
     let one = r#"{"id":1,"leader_id":1002,"term":7,"replicas":[1002,1003,1001],"channel_count":0,"log_index":41,"status":0,"status_format":"正常"}"#;
-    let two = r#"{"id":2,"leader_id":0,"term":7,"replicas":[1003,1001,1002],"channel_count":0,"log_index":42,"status":1,"status_format":"候选中"}"#;
+    let two = r#"{"id":2,"leader_id":0,"term":7,"replicas":[1003,1001,1002],"channel_count":0,"log_index":42,"status":1,"status_format":"候选中","health":"unavailable"}"#;
     assert_eq!(fixture.get("/cluster/slots"), (200, "[]".to_owned()));
     assert_eq!(fixture.get("/cluster/slots?ids="), (200, "[]".to_owned()));
     assert_eq!(fixture.get("/cluster/slots?ids=2,1"), (200, format!("[{two},{one}]")));

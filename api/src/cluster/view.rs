@@ -24,6 +24,8 @@ pub struct ClusterView {
     pub nodes: Vec<NodeView>,
     /// The slots, one each, in any order.
     pub slots: Vec<SlotView>,
+    /// The metadata group.
+    pub metadata: SlotView,
     /// What must come back before writes are taken again, in a sentence; `None`: nothing.
     pub missing: Option<String>,
 }
@@ -95,6 +97,10 @@ pub struct SlotView {
     pub last: u64,
     /// Whether its voters or its leader are being changed.
     pub changing: bool,
+    /// Members that are seconds behind the leader.
+    pub lagging: Vec<NodeId>,
+    /// The leader applies none of its pending entries.
+    pub is_stalled: bool,
 }
 
 /// What a replica takes itself for.
@@ -182,6 +188,19 @@ impl ClusterView {
         let numbering = self.numbering();
         let known = move |number| Some((number, self.slot(numbering.numbered(number)?)?));
         (0..self.slot_count).filter_map(known)
+    }
+
+    /// Whether a voter counts as a replica: it is online, has its data and keeps up.
+    pub fn is_in_sync(&self, slot: &SlotView, voter: NodeId) -> bool {
+        self.is_online(voter) && !slot.empty.contains(&voter) && !slot.lagging.contains(&voter)
+    }
+
+    /// Whether a slot has fewer in-sync replicas than the cluster's nodes should give it.
+    pub fn is_degraded(&self, slot: &SlotView) -> bool {
+        let holders =
+            self.nodes.iter().filter(|node| node.votes && node.status != NodeStatus::Leaving);
+        let in_sync = slot.voters.iter().filter(|voter| self.is_in_sync(slot, **voter));
+        in_sync.count() < holders.count().min(self.replica_count.into())
     }
 
     /// Whether a node is a member that answered.

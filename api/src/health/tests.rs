@@ -69,7 +69,7 @@ fn a_node_that_is_down_or_refuses_is_named() {
     let peers = vec![peer(2, false), refusing, peer(4, true)];
     is_told(
         ClusterFigures { peers, groups: groups() },
-        503,
+        200,
         &[
             r#""name":"peers","ok":false,"detail":"1 of 3 other nodes are reached; "#,
             "node 2 at h2:11110 is not reached since 12 s (no answer for 700 ms); ",
@@ -86,17 +86,17 @@ fn groups_without_their_voters_are_named_up_to_a_bound() {
     };
     is_told(
         short(&[4, u16::MAX]),
-        503,
+        200,
         &["2 of 22 groups led here have fewer live voters than the 3 wanted: slot 4, group 0\""],
     );
-    is_told(short(&[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]), 503, &["slot 6, slot 7 and 2 more\""]);
+    is_told(short(&[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]), 200, &["slot 6, slot 7 and 2 more\""]);
 }
 
 #[test]
-fn replicas_here_that_are_of_no_use_make_it_red_and_a_lag_does_not() {
+fn only_a_failed_replica_makes_the_node_unready() {
     let with = |groups| ClusterFigures { peers: vec![peer(2, true)], groups };
     let non_voting = with(GroupFigures { non_voting: 2, ..groups() });
-    is_told(non_voting, 503, &["; 2 replicas here began with nothing and may not vote yet\""]);
+    is_told(non_voting, 200, &["; 2 replicas here began with nothing and may not vote yet\""]);
     let failed = with(GroupFigures { failed: 1, ..groups() });
     is_told(failed, 503, &["; 1 replicas here have stopped, the log says why\""]);
     let behind = PeerFigures { lag: Some(70), ..peer(2, true) };

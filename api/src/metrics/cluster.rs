@@ -33,7 +33,7 @@ const GROUPS: &[(&str, Kind, OfGroups, &str)] = &[
         "jindou_groups_leaderless",
         Gauge,
         |g| g.leaderless,
-        "Raft groups without a leader that this node hears and that has a majority.",
+        "Raft groups without a reachable leader that has a quorum and makes progress.",
     ),
     (
         "jindou_groups_muted",

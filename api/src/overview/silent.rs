@@ -6,10 +6,7 @@ use std::collections::BTreeSet;
 use jindou_core::id::NodeId;
 
 use super::{Status, Statuses};
-use crate::{
-    api::Api,
-    cluster::{ClusterView, NodeStatus},
-};
+use crate::{api::Api, cluster::ClusterView};
 
 /// What silent nodes would say of their slots, together; `None`: there are none, or nothing is known.
 pub(super) async fn status(api: &Api, told: &Statuses) -> Option<Status> {
@@ -24,17 +21,15 @@ pub(super) async fn status(api: &Api, told: &Statuses) -> Option<Status> {
 }
 
 fn of_slots(view: &ClusterView, leaders: &BTreeSet<NodeId>) -> Status {
-    let may_hold = view.nodes.iter().filter(|n| n.votes && n.status != NodeStatus::Leaving).count();
-    let wanted = may_hold.min(view.replica_count.into());
     let mut status = Status::default();
     for (_, slot) in view.numbered() {
         if !slot.leader.is_some_and(|leader| leaders.contains(&leader) && view.is_online(leader)) {
             continue;
         }
-        let lives = |voter: &&NodeId| view.is_online(**voter) && !slot.empty.contains(*voter);
+        let lives = |voter: &&NodeId| view.is_in_sync(slot, **voter);
         let live: Vec<u64> = slot.voters.iter().filter(lives).map(|voter| voter.0).collect();
-        status.led += 1;
-        status.short += u64::from(live.len() < wanted);
+        status.led += u64::from(!slot.is_stalled);
+        status.short += u64::from(view.is_degraded(slot));
         status.moving += u64::from(slot.changing || !slot.learners.is_empty());
         if slot.voters.len() == 1 {
             status.alone.extend(live);

@@ -29,7 +29,7 @@ pub(crate) struct Row {
     pub(crate) body_size_max: usize,
     /// What the audit list says of it; `/manager/plan/…` tells what it would do.
     pub(crate) act: Option<Act>,
-    /// Asks for no `managerToken`, so that a container's check works (docs/settings.md#health).
+    /// Asks for no `managerToken`, so that a container's check works (docs/health.md).
     pub(crate) is_health: bool,
 }
 

@@ -9,7 +9,7 @@ use crate::{
 routes! { System |api, call|
     Alive = get(Api, "/healthz", "200 while the process answers").for_health() => health::alive(),
     Health = get(Api, "/health", "Whether this node can serve").for_health() => health::health(api),
-    Ready = get(Api, "/readyz", "Whether all is as it should be, check by check").for_health()
+    Ready = get(Api, "/readyz", "Whether this node can serve, with details").for_health()
         => health::ready(api).await,
     Varz = get(Both, "/varz", "Counters, addresses and version; with show=conn connections, too")
         .with("show=conn&conn_limit=20&node_id=0") => varz::varz(api, call).await,

@@ -241,8 +241,12 @@ pub struct GroupReport {
     /// The replica began with nothing and may not vote before it was taken in anew.
     #[serde(rename = "muted")]
     pub non_voting: bool,
-    /// Its node stops, and leads nothing any more.
+    /// Leadership should not be moved to its node.
     pub retiring: bool,
+    /// It leads, but applies none of its pending entries.
+    pub stalled: bool,
+    /// Members that are seconds behind this leader.
+    pub lagging: Vec<u64>,
 }
 
 impl ControlResponse {

@@ -358,5 +358,7 @@ fn report(slot: SlotId, status: &GroupStatus, now_ms: u64) -> GroupReport {
         changing: status.joint,
         non_voting: !status.may_vote,
         retiring: status.retiring,
+        stalled: status.stalled,
+        lagging: ids(&status.lagging),
     }
 }

@@ -442,6 +442,17 @@ impl Links {
         status::status(&self.0)
     }
 
+    /// Cuts the links to and from all peers. They are dialled again.
+    pub fn reset_all(&self, reason: &str) {
+        let nodes: Vec<NodeId> = self.0.peers.borrow().keys().copied().collect();
+        for node in nodes {
+            self.0.end_accepted(node, |_| true);
+            if let Some(bundle) = self.0.bundle(node) {
+                self.0.reset(&bundle, reason);
+            }
+        }
+    }
+
     /// Closes everything. No event follows.
     pub fn stop(&self) {
         let inner = &self.0;

@@ -25,8 +25,6 @@ pub(super) struct ShardFigures {
     groups: GroupFigures,
     /// By other node: what its replica furthest behind lacks of the groups that are led here.
     lags: BTreeMap<NodeId, u64>,
-    /// Those that are led here and have lost their majority: the leader can do nothing.
-    powerless: Vec<SlotId>,
 }
 
 impl Operator {
@@ -52,9 +50,7 @@ impl Operator {
             *slots *= u64::from(host.slots.share());
         }
         figures.groups.address = settings.addr.clone().unwrap_or_default();
-        let groups = (0..settings.slot_count).map(SlotId).chain([CLUSTER_SLOT]);
-        let leaders = groups.map(|slot| (slot, host.router.leader(slot)));
-        figures.groups.leaderless = leaderless(settings.node, leaders, &shards);
+        figures.groups.leaderless = count(host.health.unserved().len());
         Ok(figures)
     }
 }
@@ -100,7 +96,6 @@ fn of_groups(
         links.iter().filter(|link| link.is_up).map(|link| link.node).chain([own]).collect();
     let mut groups = GroupFigures { voters_wanted, ..GroupFigures::default() };
     let mut lags: BTreeMap<NodeId, u64> = BTreeMap::new();
-    let mut powerless = Vec::new();
     for (slot, status) in statuses {
         groups.held += 1;
         let is_slot = u64::from(slot != CLUSTER_SLOT);
@@ -112,16 +107,19 @@ fn of_groups(
             continue;
         }
         groups.leading += 1;
-        groups.slots_leading += is_slot;
         groups.moving += is_slot * u64::from(status.joint || !status.learners.is_empty());
-        let voters: Vec<NodeId> =
-            status.voters.iter().copied().filter(|voter| live.contains(voter)).collect();
+        let voters: Vec<NodeId> = status
+            .voters
+            .iter()
+            .copied()
+            .filter(|voter| live.contains(voter) && !status.lagging.contains(voter))
+            .collect();
         if count(voters.len()) < voters_wanted {
             groups.short.push(slot);
         }
         let majority = status.voters.len() / 2 + 1;
-        if voters.len() < majority {
-            powerless.push(slot);
+        if voters.len() >= majority && !status.stalled {
+            groups.slots_leading += is_slot;
         }
         if status.voters.len() == 1 {
             groups.alone.extend(voters);
@@ -135,24 +133,7 @@ fn of_groups(
             *most = lag.max(*most);
         }
     }
-    ShardFigures { links, groups, lags, powerless }
-}
-
-/// Groups without a leader that this node hears and that has a majority.
-fn leaderless(
-    own: NodeId,
-    leaders: impl Iterator<Item = (SlotId, Option<NodeId>)>,
-    shards: &[ShardFigures],
-) -> u64 {
-    let links = shards.iter().flat_map(|shard| &shard.links);
-    let heard: BTreeSet<NodeId> = links.filter(|link| link.is_up).map(|link| link.node).collect();
-    let powerless: BTreeSet<&SlotId> = shards.iter().flat_map(|shard| &shard.powerless).collect();
-    let is_led = |(slot, leader): &(SlotId, Option<NodeId>)| match leader {
-        Some(leader) if *leader == own => !powerless.contains(slot),
-        Some(leader) => heard.contains(leader),
-        None => false,
-    };
-    count(leaders.filter(|group| !is_led(group)).count())
+    ShardFigures { links, groups, lags }
 }
 
 /// The node's figures from those of all its shards.
@@ -327,16 +308,16 @@ mod tests {
     }
 
     #[test]
-    fn a_group_has_no_leader_when_its_node_is_away_or_has_lost_the_majority() {
-        let leaders = || {
-            let led = [(0, Some(1)), (1, Some(2)), (2, Some(3)), (3, None)];
-            led.into_iter().map(|(slot, leader)| (SlotId(slot), leader.map(NodeId)))
-        };
-        let of = |two: bool, three: bool| {
-            let links = vec![link(2, two), link(3, three)];
-            leaderless(NodeId(1), leaders(), &[shard(links, vec![(0, group(true, &[]))])])
-        };
-        assert_eq!([of(true, true), of(true, false), of(false, false)], [1, 2, 4]);
+    fn a_lagging_voter_does_not_count_and_a_stalled_leader_serves_nothing() {
+        let lagging = GroupStatus { lagging: vec![NodeId(3)], ..group(true, &[]) };
+        let stalled = GroupStatus { stalled: true, ..group(true, &[]) };
+        let groups =
+            shard(vec![link(2, true), link(3, true)], vec![(0, lagging), (1, stalled)]).groups;
+        assert_eq!(
+            (groups.short, groups.needed, groups.slots_leading),
+            (vec![SlotId(0)], vec![NodeId(1), NodeId(2)], 1)
+        );
+        assert_eq!(shard(vec![], vec![(0, group(true, &[]))]).groups.slots_leading, 0);
     }
 
     #[test]

@@ -9,15 +9,22 @@ use jindou_cluster::control::{
 use jindou_core::id::{NodeId, Slots};
 use jindou_net::link::{Gatekeeper, HelloInfo, Purpose, Refusal, RefusalCode};
 
+use crate::node::health::NodeHealth;
+
 /// A node view: every shard asks the same one.
 pub(super) struct Gate {
     pub(super) common: Arc<Common>,
     pub(super) positions: Arc<Positions>,
+    pub(super) health: Arc<NodeHealth>,
     pub(super) slots: Slots,
 }
 
 impl Gatekeeper for Gate {
     fn admit(&self, hello: &HelloInfo) -> Result<(), Refusal> {
+        if self.health.is_disk_stalled() {
+            let text = format!("the disk of node {} is stalled", self.common.settings.node.0);
+            return Err(Refusal::new(RefusalCode::Later, text));
+        }
         let caller = Caller {
             node: hello.node,
             cluster_id: hello.cluster_id,

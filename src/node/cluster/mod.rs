@@ -16,6 +16,7 @@ mod inbound;
 mod integrity;
 mod logs;
 mod mailbox;
+mod monitor;
 mod operator;
 mod reports;
 mod settings;
@@ -49,7 +50,7 @@ pub(super) use self::{
     operator::Operator,
     settings::ClusterSettings,
 };
-use super::{process, shard::Parts};
+use super::{health::NodeHealth, process, shard::Parts};
 
 /// What all shards share about the cluster. A node view.
 #[derive(Clone)]
@@ -71,6 +72,7 @@ impl ClusterParts {
     pub(super) fn new(
         mut settings: ClusterSettings,
         storage: &Storage,
+        health: &Arc<NodeHealth>,
         descriptors: Descriptors,
     ) -> anyhow::Result<Self> {
         settings.control.written_ms = storage.written_ms();
@@ -78,7 +80,12 @@ impl ClusterParts {
         let common = Arc::new(Common::new(settings.control.clone()));
         let positions = Arc::new(Positions::new(storage.log()));
         let slots = settings.slots;
-        let gate = Gate { common: common.clone(), positions: positions.clone(), slots };
+        let gate = Gate {
+            common: common.clone(),
+            positions: positions.clone(),
+            health: health.clone(),
+            slots,
+        };
         let dice = || process::seed().context("the system gives no random bytes");
         let secret = settings.secret.as_deref().map(Secret::configured);
         let incarnation = dice()?.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));

@@ -78,22 +78,23 @@ impl Operator {
             observed = self.control.look().await;
         }
         let group_0 = observed.led.get(&CLUSTER_SLOT);
-        let slots: Vec<SlotView> = (0..self.control.settings().slot_count)
-            .map(|slot| {
-                let led = observed.led.get(&SlotId(slot)).cloned().unwrap_or_default();
-                let is_empty = |voter: &NodeId| observed.is_non_voting(SlotId(slot), *voter);
-                SlotView {
-                    slot: SlotId(slot),
-                    leader: led.leader.map(NodeId),
-                    term: led.term,
-                    voters: ids(&led.voters),
-                    learners: ids(&led.learners),
-                    empty: ids(&led.voters).into_iter().filter(is_empty).collect(),
-                    last: led.last,
-                    changing: led.changing,
-                }
-            })
-            .collect();
+        let slot_view = |slot: u16| {
+            let led = observed.led.get(&SlotId(slot)).cloned().unwrap_or_default();
+            let is_empty = |voter: &NodeId| observed.is_non_voting(SlotId(slot), *voter);
+            SlotView {
+                slot: SlotId(slot),
+                leader: led.leader.map(NodeId),
+                term: led.term,
+                voters: ids(&led.voters),
+                learners: ids(&led.learners),
+                empty: ids(&led.voters).into_iter().filter(is_empty).collect(),
+                last: led.last,
+                changing: led.changing,
+                lagging: ids(&led.lagging),
+                is_stalled: led.stalled,
+            }
+        };
+        let slots: Vec<SlotView> = (0..self.control.settings().slot_count).map(slot_view).collect();
         let counted = |which: &dyn Fn(&SlotView) -> bool| {
             count(slots.iter().filter(|slot| which(slot)).count())
                 * u32::from(self.host.slots.share())
@@ -136,6 +137,7 @@ impl Operator {
             term: group_0.map_or(0, |group| group.term),
             nodes,
             slots,
+            metadata: slot_view(CLUSTER_SLOT.0),
             missing: self.control.outlook().await,
         })
     }

@@ -443,6 +443,7 @@ impl LogStore {
             return Ok(());
         }
         self.commits.number(&mut rows, &batch.head);
+        let _in_flight = crate::stall::InFlight::begin();
         rows.durability(Some(PersistMode::SyncData)).commit()?;
         self.commits.committed();
         self.commits.synced();

@@ -269,6 +269,7 @@ impl StateStore {
 
     /// The same, ahead of time: the log forgets nothing for it.
     pub(super) fn write_back(&mut self) -> fjall::Result<()> {
+        let _in_flight = crate::stall::InFlight::begin();
         engine_log::sync_journal(&self.database)?;
         self.commits.synced();
         self.dirty_size = 0;

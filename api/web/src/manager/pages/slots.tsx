@@ -14,14 +14,26 @@ import { t } from '../words';
 
 const EVERY_MS = 5000;
 
-const stateOf = ({ status, leader_id }: Slot) =>
-  !leader_id ? <State is="bad">{t('no leader')}</State> : status === 0 ? <State is="good">{t('normal')}</State> : <State is="busy">{status === 1 ? t('electing') : t('moving')}</State>;
+function stateOf({ status, leader_id, health }: Slot) {
+  if (!leader_id) return <State is="bad">{t('no leader')}</State>;
+  if (health === 'unavailable') return <State is="bad">{t('stalled')}</State>;
+  if (health === 'degraded') return <State is="busy">{t('degraded')}</State>;
+  return status === 0 ? <State is="good">{t('normal')}</State> : <State is="busy">{status === 1 ? t('electing') : t('moving')}</State>;
+}
+
+const severity = ({ status, health }: Slot): number => (health === 'unavailable' ? 4 : health === 'degraded' ? 3 : status);
+
+const replicasOf = ({ replicas, out_of_sync }: Slot) => (
+  <span class="row-of">
+    {replicas.map((id) => (out_of_sync?.includes(id) ? <State key={id} is="bad">{t('{0} out of sync', id)}</State> : <NodeMark key={id} id={id} />))}
+  </span>
+);
 
 const columns = (): Column<Slot>[] => [
   { title: t('Slot'), width: 76, cell: ({ id }) => id, sort: ['id', ({ id }) => id] },
   { title: t('Leader'), width: 100, cell: ({ leader_id }) => <NodeMark id={leader_id} />, sort: ['leader', (slot) => slot.leader_id] },
-  { title: t('State'), width: 110, cell: stateOf, sort: ['status', ({ status }) => status] },
-  { title: t('Replicas'), from: 480, cell: ({ replicas }) => <span class="row-of">{replicas.map((id) => <NodeMark key={id} id={id} />)}</span> },
+  { title: t('State'), width: 110, cell: stateOf, sort: ['status', severity] },
+  { title: t('Replicas'), from: 480, cell: replicasOf },
   { title: t('Log entries'), width: 120, from: 560, isNumber: true, cell: ({ log_index }) => count(log_index), sort: ['log_index', (slot) => slot.log_index] },
   { title: t('Term'), width: 80, from: 720, isNumber: true, cell: ({ term }) => term },
 ];

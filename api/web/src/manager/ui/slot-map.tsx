@@ -6,7 +6,7 @@ import { at } from '../router';
 import { t } from '../words';
 import { NodeMark } from './parts';
 
-export type Slot = { id: number; leader_id: number; term: number; replicas: number[]; log_index: number; status: number };
+export type Slot = { id: number; leader_id: number; term: number; replicas: number[]; log_index: number; status: number; health?: 'degraded' | 'unavailable'; out_of_sync?: number[] };
 
 const EVERY_MS = 10_000;
 

@@ -1,0 +1,47 @@
+//! Connects the node's health with the cluster: polls the Raft groups, and withdraws while the disk is stalled.
+
+use std::time::{Duration, Instant};
+
+use jindou_cluster::CLUSTER_SLOT;
+use jindou_core::id::SlotId;
+
+use super::{NodeHost, Operator};
+
+/// Between polls: while all groups are available, while one is not, and at least during startup.
+const HEALTHY_INTERVAL: Duration = Duration::from_secs(2);
+const UNHEALTHY_INTERVAL: Duration = Duration::from_millis(250);
+const STARTUP_INTERVAL: Duration = Duration::from_millis(5);
+/// After a stall, leadership is not rebalanced to this node for so long.
+const PROBATION: Duration = Duration::from_secs(60);
+
+impl Operator {
+    /// Runs on the first shard for as long as the node does.
+    pub(in crate::node) async fn monitor_groups(self) {
+        let (control, health) = (&self.control, &self.host.health);
+        // Polling starts when leaders are known, so that the backoff does not delay a normal startup.
+        let start = Instant::now();
+        while !health.is_ready() && start.elapsed() < HEALTHY_INTERVAL {
+            control.pause(STARTUP_INTERVAL).await;
+        }
+        let mut backoff = STARTUP_INTERVAL;
+        loop {
+            let observed = control.look().await;
+            let slots = (0..control.settings().slot_count).map(SlotId).chain([CLUSTER_SLOT]);
+            let unavailable: Vec<SlotId> =
+                slots.filter(|slot| observed.led.get(slot).is_none_or(|led| led.stalled)).collect();
+            health.set_unavailable(&unavailable);
+            backoff = (2 * backoff).min(UNHEALTHY_INTERVAL);
+            control.pause(if unavailable.is_empty() { HEALTHY_INTERVAL } else { backoff }).await;
+        }
+    }
+}
+
+impl NodeHost {
+    /// A leadership transfer would need the disk. Cutting the links does not: to both sides it is a network partition.
+    pub(in crate::node) fn withdraw_if_stalled(&self) {
+        if self.health.is_disk_stalled() {
+            self.links.reset_all("the disk of this node is stalled");
+            self.groups.avoid_leading(PROBATION);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Reports a disk that has stopped completing writes (docs/health.md#stalled-disks).
+
+use std::{
+    fs::File, io, os::unix::fs::FileExt as _, path::Path, sync::Arc, thread, time::Duration,
+};
+
+use jindou_storage::stall::{self, InFlight};
+
+use super::health::NodeHealth;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// The disk is stalled once one write has been seen by so many samples.
+const STALLED_SAMPLES: u32 = 10;
+/// It has recovered after so many samples without a write half that old.
+const RECOVERY_SAMPLES: u32 = 6;
+/// An idle node writes this file, so that it notices a stall before its users do.
+const PROBE_FILE: &str = ".probe";
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Starts the probe and the watchdog. Both run until the process exits.
+pub(super) fn start(data_dir: &Path, health: Arc<NodeHealth>) -> io::Result<()> {
+    let path = data_dir.join(PROBE_FILE);
+    thread::Builder::new().name("disk-probe".into()).spawn(move || {
+        let mut has_failed = false;
+        loop {
+            thread::sleep(PROBE_INTERVAL);
+            let result = probe(&path);
+            if let (Err(error), false) = (&result, has_failed) {
+                tracing::warn!(path = %path.display(), %error, "disk probe failed");
+            }
+            has_failed = result.is_err();
+        }
+    })?;
+    let path = data_dir.display().to_string();
+    thread::Builder::new().name("disk-watchdog".into()).spawn(move || {
+        let mut detector = Detector::default();
+        loop {
+            thread::sleep(SAMPLE_INTERVAL);
+            let is_stalled = detector.is_stalled(stall::sample());
+            match (health.set_disk_stalled(is_stalled), is_stalled) {
+                (false, true) => tracing::error!(
+                    path,
+                    "disk stalled; this node stops serving until writes complete"
+                ),
+                (true, false) => tracing::warn!(path, "disk recovered"),
+                _ => {}
+            }
+        }
+    })?;
+    Ok(())
+}
+
+fn probe(path: &Path) -> io::Result<()> {
+    let _in_flight = InFlight::begin();
+    let file = File::options().create(true).write(true).truncate(false).open(path)?;
+    file.write_all_at(&[0], 0)?;
+    file.sync_data()
+}
+
+#[derive(Default)]
+struct Detector {
+    /// Good samples still needed for recovery.
+    remaining: u32,
+}
+
+impl Detector {
+    fn is_stalled(&mut self, write_age: u32) -> bool {
+        let limit = if self.remaining > 0 { STALLED_SAMPLES / 2 } else { STALLED_SAMPLES };
+        self.remaining =
+            if write_age >= limit { RECOVERY_SAMPLES } else { self.remaining.saturating_sub(1) };
+        self.remaining > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How often the state changes over consecutive writes of these lengths.
+    fn transitions(writes: &[u32]) -> usize {
+        let mut detector = Detector::default();
+        let ages = writes.iter().flat_map(|length| 1..=*length);
+        let mut states: Vec<bool> = ages.map(|age| detector.is_stalled(age)).collect();
+        states.dedup();
+        states.len() - 1
+    }
+
+    #[test]
+    fn a_slow_disk_does_not_flap() {
+        assert_eq!(transitions(&[9; 20]), 0);
+        assert_eq!(transitions(&[11, 9, 8, 11, 1, 9, 12]), 1);
+        assert_eq!(transitions(&[50, 2, 2, 2, 9]), 2);
+    }
+}
