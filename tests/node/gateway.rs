@@ -1,6 +1,8 @@
 //! The gateway of `deploy/cluster` in front of a node: a published SDK, clients over TCP, the API and the pages. Left out where
 //! nginx is neither there nor can be installed.
 
+mod rolling_restart;
+
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -28,6 +30,10 @@ struct Gateway {
 impl Gateway {
     /// `None`: there is no nginx.
     fn start(node: &Node) -> Option<Self> {
+        Self::start_for([node; 3])
+    }
+
+    fn start_for(nodes: [&Node; 3]) -> Option<Self> {
         let version = || Command::new("nginx").arg("-V").output().ok();
         let has_stream = fs::exists("/usr/lib/nginx/modules/ngx_stream_module.so").unwrap();
         if version().is_none() || !has_stream {
@@ -38,16 +44,18 @@ impl Gateway {
             return None;
         };
         let ports = Ports::reserve();
-        let mut text = fs::read_to_string(repository("deploy/cluster/nginx.conf")).unwrap();
+        let file = std::env::var_os("JINDOU_NGINX_CONF")
+            .map_or(repository("deploy/cluster/nginx.conf"), Into::into);
+        let mut text = fs::read_to_string(file).unwrap();
         let inner = [
-            (5001, node.api_address()),
-            (5172, node.demo()),
-            (5300, node.manager()),
-            (5200, node.ws()),
-            (5100, node.tcp()),
+            (5001, nodes.map(Node::api_address)),
+            (5172, nodes.map(Node::demo)),
+            (5300, nodes.map(Node::manager)),
+            (5200, nodes.map(Node::ws)),
+            (5100, nodes.map(Node::tcp)),
         ];
-        for ((usual, address), place) in inner.into_iter().zip(0..) {
-            for number in 1..=3 {
+        for ((usual, addresses), place) in inner.into_iter().zip(0..) {
+            for (number, address) in (1..).zip(addresses) {
                 text = text.replace(&format!("node{number}:{usual}"), &address);
             }
             let (usual, own) = (usual + 10_000, ports.address(place));
@@ -55,7 +63,7 @@ impl Gateway {
             text = text.replace(&format!("${{GATEWAY}}:{usual}"), &own);
         }
         // Its usual folders are those of root.
-        let folder = node.folder().join("nginx");
+        let folder = nodes[0].folder().join("nginx");
         fs::create_dir(&folder).unwrap();
         let kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
         let own: String = kinds.map(|kind| format!("{kind}_temp_path {kind}; ")).concat();
