@@ -224,6 +224,8 @@ async function main(browser, people) {
   await page.getByRole('link', { name: 'Connections' }).click();
   await page.getByText('Not all is here.').waitFor();
   await page.getByRole('status').getByText(`Node ${dying}`).waitFor();
+  await page.goto(`${manager}/web/cluster/slots`);
+  await page.getByRole('row').filter({ hasText: 'degraded' }).getByText(`${dying} out of sync`).first().waitFor();
   // The first page knows less of it, and says so.
   await page.goto(`${manager}/web/`);
   await page.getByRole('heading', { name: new RegExp(`^Node ${dying} is away since `) }).waitFor();

@@ -14,6 +14,7 @@ mod bench;
 mod drain;
 mod found;
 mod grow;
+mod health;
 mod large_group;
 mod lose;
 mod machines;

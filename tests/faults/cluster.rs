@@ -12,7 +12,8 @@ use nix::sys::signal::Signal;
 use crate::net::{Host, Network, Wire};
 use crate::support::api::Api;
 use crate::support::node::{Door, Node};
-use crate::support::{SPREAD_MAX, eventually, shim};
+use crate::support::volume::Volume;
+use crate::support::{SPREAD_MAX, eventually, eventually_within, shim};
 
 /// How long a node may take until it serves.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -26,6 +27,8 @@ pub type Doors = Arc<RwLock<Vec<Door>>>;
 /// A cluster. Nodes are named by their place, from 0.
 pub struct Cluster<'n> {
     network: &'n Network,
+    /// By place, if the nodes have file systems of their own. Unmounted before their folders are removed.
+    pub volumes: Vec<Volume>,
     nodes: Vec<Node>,
     doors: Doors,
 }
@@ -33,9 +36,23 @@ pub struct Cluster<'n> {
 impl<'n> Cluster<'n> {
     /// So many nodes that begin together and serve.
     pub fn start(network: &'n Network, count: usize, environment: &[(&str, &str)]) -> Self {
-        let mut cluster = Self { network, nodes: Vec::new(), doors: Doors::default() };
+        Self::start_on(network, count, environment, None).unwrap()
+    }
+
+    /// The same, optionally with a file system of this size for each node; `None` if mounting is not permitted.
+    pub fn start_on(
+        network: &'n Network,
+        count: usize,
+        environment: &[(&str, &str)],
+        volume_size: Option<u64>,
+    ) -> Option<Self> {
+        let mut cluster =
+            Self { network, volumes: Vec::new(), nodes: Vec::new(), doors: Doors::default() };
         for _ in 0..count {
-            cluster.prepare(environment);
+            let place = cluster.prepare(environment);
+            if let Some(size) = volume_size {
+                cluster.volumes.push(Volume::mount(&cluster.nodes[place].data(), size)?);
+            }
         }
         if count > 1 {
             let list: Vec<_> = (0..count).map(|place| cluster.member(place)).collect();
@@ -50,7 +67,7 @@ impl<'n> Cluster<'n> {
             cluster.await_serving(place);
             cluster.open(place);
         }
-        cluster
+        Some(cluster)
     }
 
     /// Adds a node that has not been started; its place.
@@ -72,6 +89,10 @@ impl<'n> Cluster<'n> {
     fn open(&self, place: usize) {
         let door = self.nodes[place].door(self.id(place));
         self.doors.write().unwrap().push(door);
+    }
+
+    pub fn node(&self, place: usize) -> &Node {
+        &self.nodes[place]
     }
 
     /// Number of nodes.
@@ -224,7 +245,7 @@ impl<'n> Cluster<'n> {
         self.network.wire().unwrap().heal();
     }
 
-    /// Replicas and leaders per node, as this node sees them.
+    /// Replicas and leaders of Raft groups per node, as this node sees them.
     pub fn spread(&self, place: usize) -> io::Result<BTreeMap<u16, (u32, u32)>> {
         let api = Api::new(self.nodes[place].api_address()).within(Duration::from_secs(5));
         let all = api.look("/cluster/allslot")?;
@@ -240,13 +261,32 @@ impl<'n> Cluster<'n> {
                 nodes.entry(leader).or_default().1 += 1;
             }
         }
-        Ok(nodes)
+        // Several slot numbers share a Raft group, and only whole groups move.
+        let ready = api.look("/readyz")?;
+        let groups = ready["checks"][0]["detail"]
+            .as_str()
+            .and_then(|text| text.split(' ').nth(2)?.parse::<usize>().ok());
+        let share = u32::try_from(slots.len() / (groups.ok_or_else(strange)? - 1)).unwrap();
+        Ok(nodes
+            .into_iter()
+            .map(|(node, (held, led))| (node, (held / share, led / share)))
+            .collect())
     }
 
     /// Waits until slots are as even as they will be: nothing changed for a while and every node has
     /// its share, or too long has passed.
     pub fn await_spread(&self) -> BTreeMap<u16, (u32, u32)> {
         let start = Instant::now();
+        // An emptied replica is still listed until it has been replaced.
+        eventually_within(SPREAD_MAX, "all replicas are in sync", || {
+            let slots = self.nodes[0].api().look("/cluster/allslot").ok()?;
+            let metadata = &self.nodes[0].api().look("/cluster/info").ok()?["metadata"];
+            let is_whole = metadata["empty"].is_null()
+                && metadata["changing"].is_null()
+                && metadata["replicas"].as_array()?.len() >= self.count().min(3);
+            (is_whole && slots["data"].as_array()?.iter().all(|slot| slot["health"].is_null()))
+                .then_some(())
+        });
         loop {
             let spread = eventually("a list of all slots", || self.spread(0).ok());
             let even = |of: fn(&(u32, u32)) -> u32| {

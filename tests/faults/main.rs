@@ -21,4 +21,5 @@ mod short;
 #[path = "../support/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the targets that share it use different parts")]
 mod support;
+mod volumes;
 mod workload;

@@ -146,7 +146,11 @@ pub fn play(scenario: &Scenario, seed: u64, time: Duration) -> Result<(), String
             // Nodes run in their folders.
             environment.push(("JINDOU_SHIM_FAULT", FAULT));
         }
-        let mut cluster = Cluster::start(network, scenario.nodes, &environment);
+        let Some(mut cluster) =
+            Cluster::start_on(network, scenario.nodes, &environment, scenario.volume_size)
+        else {
+            return Ok(());
+        };
         let world = World::new(cluster.doors(), Plan::new(Size::usual(), &mut dice));
         let keep = Keep::new(&world, scenario.name, seed);
         let clients = world.run(&mut dice);

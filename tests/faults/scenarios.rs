@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::net::Wire;
 use crate::play::Run;
+use crate::volumes;
 use crate::workload::DEAD;
 use jindou_history::Kind;
 
@@ -17,6 +18,8 @@ pub struct Scenario {
     pub wire: bool,
     /// Whether disks report errors, which takes a library that is preloaded into the nodes.
     pub disk: bool,
+    /// Each node gets a file system of this size, which takes root.
+    pub volume_size: Option<u64>,
     /// Whether one run can hold several rounds.
     pub repeats: bool,
     pub round: fn(&mut Run<'_, '_>),
@@ -24,7 +27,7 @@ pub struct Scenario {
 
 impl Scenario {
     const fn new(name: &'static str, nodes: usize, round: fn(&mut Run<'_, '_>)) -> Self {
-        Self { name, nodes, wire: false, disk: false, repeats: true, round }
+        Self { name, nodes, wire: false, disk: false, volume_size: None, repeats: true, round }
     }
 
     const fn wired(self) -> Self {
@@ -33,6 +36,10 @@ impl Scenario {
 
     const fn on_sick_disks(self) -> Self {
         Self { disk: true, ..self }
+    }
+
+    const fn on_volumes(self) -> Self {
+        Self { volume_size: Some(1 << 30), ..self }
     }
 
     const fn once(self) -> Self {
@@ -62,6 +69,10 @@ pub const ALL: &[Scenario] = &[
     Scenario::new("late_fsync", 3, late_fsync).on_sick_disks(),
     Scenario::new("late_fsync_alone", 1, late_fsync).on_sick_disks(),
     Scenario::new("rolling_restart", 3, rolling_restart),
+    Scenario::new("hung_disk", 3, volumes::hung_disk).on_volumes(),
+    Scenario::new("slow_disk", 3, volumes::slow_disk).on_volumes(),
+    Scenario::new("one_disk_fills", 3, volumes::one_disk_fills).on_volumes(),
+    Scenario::new("all_disks_fill", 3, volumes::all_disks_fill).on_volumes(),
     Scenario::new("stop_all", 3, stop_all),
     Scenario::new("join", 3, join).once(),
     Scenario::new("grow", 1, grow).once(),

@@ -24,6 +24,16 @@ fn kill_all() {
 }
 
 #[test]
+fn hung_disk() {
+    short("hung_disk");
+}
+
+#[test]
+fn slow_disk() {
+    short("slow_disk");
+}
+
+#[test]
 fn cut_minority() {
     short("cut_minority");
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::delivery::Members;
+use super::record::{DISK_FULL, Outcome};
 use super::{Attempt, Facts, Fault, Findings, History, Kind, Limits, Message};
 
 /// Acknowledgements of a failover are looked at for so long after it began.
@@ -116,7 +117,7 @@ fn check_silence(history: &History, limits: &Limits, found: &mut Findings) {
             let during = fault.start <= silence.to && fault.end >= silence.from;
             let harmed = match fault.kind {
                 Kind::Slow => true,
-                Kind::Cut | Kind::Flap | Kind::Join => false,
+                Kind::Cut | Kind::Flap | Kind::Join | Kind::DiskFull => false,
                 Kind::Kill | Kind::Pause | Kind::Vanish | Kind::Wipe | Kind::Stop => {
                     fault.nodes.contains(&silence.node)
                 }
@@ -147,7 +148,14 @@ fn check_refusals(facts: &Facts<'_>, found: &mut Findings) {
     let refused = facts.history.attempts.iter().filter(|attempt| attempt.is_refused());
     for attempt in refused.filter(fits).filter(|attempt| !attempt.is_rate_limited()) {
         let (channel, sender) = (&attempt.channel, &attempt.sender);
-        if members.must(channel, sender, attempt.sent, u64::MAX) {
+        let is_full = |fault: &Fault| {
+            fault.kind == Kind::DiskFull
+                && !fault.quorum
+                && (fault.start..=fault.end).contains(&attempt.sent)
+        };
+        let is_expected = attempt.outcome == Outcome::Refused { reason: DISK_FULL }
+            && facts.history.faults.iter().any(is_full);
+        if !is_expected && members.must(channel, sender, attempt.sent, u64::MAX) {
             let (number, outcome) = (&attempt.client_msg_no, attempt.outcome);
             found.add("G12", format!("{channel}: {number} of {sender} ended with {outcome:?}"));
         }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Attempt, Conversation, Fault, History, Listing, Logout, Membership, Offline, Position,
-    Presence, Push, Read, Session, Silence, Spread, Status, Stream, Unacked,
+    Presence, Probe, Push, Read, Session, Silence, Spread, Status, Stream, Unacked,
 };
 
 /// Bytes as base64 text.
@@ -41,6 +41,7 @@ enum Line {
     Presence(Presence),
     Fault(Fault),
     Silence(Silence),
+    Probe(Probe),
     Spread(Spread),
     Listing(Listing),
     Stream(Stream),
@@ -65,6 +66,7 @@ pub fn save(history: &History, path: &Path) -> io::Result<()> {
         .chain(history.presences.into_iter().map(Line::Presence))
         .chain(history.faults.into_iter().map(Line::Fault))
         .chain(history.silences.into_iter().map(Line::Silence))
+        .chain(history.probes.into_iter().map(Line::Probe))
         .chain(history.spreads.into_iter().map(Line::Spread))
         .chain(history.listings.into_iter().map(Line::Listing))
         .chain(history.streams.into_iter().map(Line::Stream))
@@ -97,6 +99,7 @@ pub fn load(path: &Path) -> io::Result<History> {
             Line::Presence(one) => history.presences.push(one),
             Line::Fault(one) => history.faults.push(one),
             Line::Silence(one) => history.silences.push(one),
+            Line::Probe(one) => history.probes.push(one),
             Line::Spread(one) => history.spreads.push(one),
             Line::Listing(one) => history.listings.push(one),
             Line::Stream(one) => history.streams.push(one),

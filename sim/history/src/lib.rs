@@ -18,6 +18,7 @@ mod back_end;
 mod cluster;
 mod delivery;
 mod file;
+mod health;
 mod list;
 mod log;
 mod offline;
@@ -35,6 +36,7 @@ use std::time::Duration;
 pub use back_end::{Logout, Offline, Status, Unacked, told_online};
 pub use cluster::{Gaps, gaps};
 pub use file::{base64, load, save};
+pub use health::Probe;
 pub use list::{Listing, Place};
 pub use record::{
     Attempt, Conversation, Counts, Fault, Kind, Membership, Outcome, Position, Presence, Push,
@@ -55,6 +57,7 @@ pub struct History {
     pub presences: Vec<Presence>,
     pub faults: Vec<Fault>,
     pub silences: Vec<Silence>,
+    pub probes: Vec<Probe>,
     pub spreads: Vec<Spread>,
     pub listings: Vec<Listing>,
     pub streams: Vec<Stream>,
@@ -128,6 +131,7 @@ pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     back_end::check(history, limits, &mut found);
     offline::check(&facts, &mut found);
     cluster::check(&facts, limits, &mut found);
+    health::check(history, &mut found);
     found.0
 }
 

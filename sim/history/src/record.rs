@@ -74,6 +74,8 @@ pub enum Outcome {
 pub const TRY_AGAIN: u8 = 15;
 /// The rejection under load: this attempt stored nothing, and the client may retry.
 pub const RATE_LIMITED: u8 = 22;
+/// The definite rejection of a cluster that is out of disk space.
+pub(super) const DISK_FULL: u8 = 31;
 
 impl Attempt {
     /// Whether this attempt definitely stored nothing.
@@ -214,7 +216,9 @@ pub enum Kind {
     Cut,
     /// The same, begun and ended again and again until the fault is over.
     Flap,
-    /// Late and lost packets.
+    /// Free space is below the reserve.
+    DiskFull,
+    /// Late and lost packets, or a slow disk.
     Slow,
     /// SIGKILL, and the data directory emptied.
     Wipe,

@@ -4,6 +4,7 @@
 
 mod back_end;
 mod plan;
+mod prober;
 mod reader;
 mod writer;
 
@@ -113,6 +114,10 @@ impl World {
         for work in Work::ALL {
             let (world, seed) = (Arc::clone(self), dice.between(0, u64::MAX));
             others.push(thread::spawn(move || BackEnd::new(&world, seed).work(work)));
+        }
+        for door in self.doors() {
+            let world = Arc::clone(self);
+            others.push(thread::spawn(move || prober::run(&world, &door)));
         }
         Clients { writers, others }
     }

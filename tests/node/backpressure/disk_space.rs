@@ -49,6 +49,7 @@ fn await_metric(node: &Node, name: &str, value: u64) {
 /// Writes that add data are rejected, and everything else works.
 fn assert_rejects_only_new_data(node: &Node, room: &Channel) {
     let api = node.api();
+    assert_eq!(api.get("/readyz")["status"], "ok");
     let members =
         json!({"channel_id": room.id, "channel_type": 2, "subscribers": ["eve"], "uids": ["eve"]});
     for (path, body) in [

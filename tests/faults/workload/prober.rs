@@ -1,0 +1,37 @@
+//! Records what a node says about its health, and whether it serves writes.
+
+use std::time::Duration;
+
+use jindou_history::Probe;
+
+use super::{Phase, World};
+use crate::support::api::Api;
+use crate::support::client::Channel;
+use crate::support::node::Door;
+
+const INTERVAL: Duration = Duration::from_millis(200);
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Writes to one chat after another, which covers all slots, and stays with a chat for as long as it fails.
+pub(super) fn run(world: &World, door: &Door) {
+    let api = Api::new(door.http.clone()).within(TIMEOUT);
+    let mut number = 0;
+    while world.phase() == Phase::Running {
+        let (at, is_healthy) = (world.now(), api.look("/health").is_ok());
+        let message = Api::message(
+            "prober",
+            &Channel::person(&format!("probe{number}")),
+            &at.to_string(),
+            b"probe",
+        );
+        // A node that is out of disk space is healthy, and says why it rejects the write.
+        let is_served = api
+            .try_post("/message/send", &message)
+            .is_ok_and(|reply| matches!(reply.status, 200 | 507));
+        world.record(|history| {
+            history.probes.push(Probe { node: door.node, at, is_healthy, is_served })
+        });
+        number += u32::from(is_served);
+        world.pause(Phase::Running, INTERVAL);
+    }
+}
