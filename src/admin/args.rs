@@ -37,7 +37,7 @@ pub struct ClusterArgs {
 /// What to do with the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum ClusterCommand {
-    /// Show nodes and slots; exit status 1 when a slot or the metadata group is unavailable
+    /// Show nodes and slots; exit status 1 when a slot or the metadata group is unavailable, or a disk is at its reserve
     Status,
     /// Wait until it is safe to restart the next node
     ///

@@ -71,6 +71,7 @@ pub(super) struct Node {
     allow_vote: bool,
     status: u8,
     app_version: String,
+    disk_low: bool,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -197,7 +198,10 @@ impl ClusterInfo {
     }
 
     fn needs(&self, slot: &Slot, node: u64) -> bool {
-        self.live_copies(slot).filter(|id| *id != node).count() <= slot.replicas.len() / 2
+        // Writes are rejected while the quorum needs a node that is at its disk reserve.
+        let has_space = |id: u64| self.node(id).is_some_and(|other| !other.disk_low);
+        self.live_copies(slot).filter(|id| *id != node && has_space(*id)).count()
+            <= slot.replicas.len() / 2
     }
 
     /// Names the slots with a property, and the metadata group if it has it.
@@ -216,11 +220,21 @@ impl ClusterInfo {
         self.describe("unavailable", |slot| slot.leader == 0 || slot.stalled)
     }
 
+    /// Names a node that is at its disk reserve.
+    pub(super) fn low_disk(&self) -> Option<String> {
+        let node = self.nodes.iter().find(|node| node.disk_low)?;
+        Some(format!("node {} has reached its disk reserve", node.id))
+    }
+
     /// Why the cluster does not have its full redundancy.
     pub(super) fn restart_blocker(&self) -> Option<String> {
+        if !self.diverged.is_empty() {
+            return Some(format!("history fork: nodes {:?} have diverged", self.diverged));
+        }
         let offline = self.nodes.iter().find(|node| !node.online);
         offline
             .map(|node| format!("node {} is offline", node.id))
+            .or_else(|| self.low_disk())
             .or_else(|| self.unavailable())
             .or_else(|| {
                 self.describe("under-replicated", |slot| {

@@ -185,7 +185,8 @@ impl Server {
         }
         let without = cluster_info.without_leader();
         if without.is_empty() {
-            return cluster_info.unavailable().map_or(Ok(()), |text| Err(anyhow!(text)));
+            let problem = cluster_info.unavailable().or_else(|| cluster_info.low_disk());
+            return problem.map_or(Ok(()), |text| Err(anyhow!(text)));
         }
         let mut named: Vec<_> = without.iter().take(NAMED_MAX).map(u16::to_string).collect();
         if without.len() > NAMED_MAX {

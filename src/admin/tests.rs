@@ -276,6 +276,17 @@ fn wait_returns_only_with_full_redundancy() {
 }
 
 #[test]
+fn no_other_node_may_stop_while_one_is_at_its_disk_reserve() {
+    let (status, body) = with_metadata(r#""leader":1001"#);
+    let low = || (status, body.replacen(r#""online""#, r#""diskLow":true,"online""#, 1));
+    let (_, outcome, _) = play(&ClusterCommand::Wait { stable: 0, timeout: 0 }, [low()]);
+    assert_eq!(outcome.unwrap_err(), "timed out: node 1001 has reached its disk reserve");
+    assert!(play(&ClusterCommand::Status, [low()]).1.unwrap_err().contains("disk reserve"));
+    let (_, outcome, _) = play(&ClusterCommand::Drain { node: 1002 }, [ok(), low()]);
+    assert!(outcome.unwrap_err().contains("do not stop it"));
+}
+
+#[test]
 fn a_removal_is_watched_until_the_node_is_gone() {
     let command = ClusterCommand::Remove { node: 1002, no_wait: false };
     let fewer = r#"{"leader":1001,"replicas":[1001,1003]},{"id":1,"leader":1001,"replicas":[1001,1003]},

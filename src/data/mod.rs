@@ -56,7 +56,12 @@ pub fn run(args: &DataArgs, sources: &Sources, out: &mut dyn Write) -> anyhow::R
     let mut configured = config.cluster.init_nodes.iter().chain(&config.cluster.seed);
     let has_peers = configured.any(|member| u64::from(member.id) != salvage.node.0);
     let plan = if plan::is_cluster_member(&salvage, has_peers) {
-        report::member(&salvage, has_peers, out)?;
+        report::member(&salvage, out)?;
+        // Once empty, it would bootstrap a new cluster.
+        ensure!(
+            has_peers,
+            "nothing was changed; first name another member in cluster.initNodes or cluster.seed"
+        );
         None
     } else {
         let is_rolled_back = salvage.roll_back(|earlier| {

@@ -27,20 +27,15 @@ pub(super) fn problems(salvage: &Salvage) -> Vec<String> {
     files.chain(groups).collect()
 }
 
-pub(super) fn member(salvage: &Salvage, has_peers: bool, out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn member(salvage: &Salvage, out: &mut dyn Write) -> io::Result<()> {
     writeln!(
         out,
         "\nNode {} is a cluster member, and must not vote with incomplete data. The repair sets all its data aside.\n\
          It then starts empty, copies its replicas from the other nodes, and votes only after they readmit it.\n\
-         Repair one node at a time, and only while the others serve.",
+         Repair one node at a time, and only while the others serve: nothing in this directory is salvaged.\n\
+         The disk needs space for a second copy, in addition to its reserve.",
         salvage.node.0
     )?;
-    if !has_peers {
-        writeln!(
-            out,
-            "Before starting it, name another member in cluster.initNodes or cluster.seed."
-        )?;
-    }
     for slot in
         slots(salvage).filter(|slot| replica(salvage, *slot).members() == [salvage.node].into())
     {

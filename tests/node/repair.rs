@@ -257,8 +257,10 @@ fn a_repaired_cluster_member_starts_empty_and_copies_its_replicas() {
     wal.set_len(8192).unwrap();
     // The data shows it even without the node's settings.
     let mut command = node.command();
-    command.env_remove("WK_CLUSTER_INITNODES").args(["data", "repair"]).status().unwrap();
-    assert!(node.log().contains("is a cluster member"));
+    command.env_remove("WK_CLUSTER_INITNODES").args(["data", "repair", "--yes"]).status().unwrap();
+    assert!(
+        node.log().contains("is a cluster member") && node.log().contains("first name another")
+    );
     assert!(repair(&node).contains("is a cluster member"));
     assert!(databases(&storage(&node)).is_empty());
     node.restart();

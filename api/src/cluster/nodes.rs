@@ -198,6 +198,9 @@ struct InfoNodeJson<'a> {
     status: u8,
     #[serde(skip_serializing_if = "is_zero")]
     created_at: i64,
+    /// Not v2's: it has reached its disk reserve.
+    #[serde(skip_serializing_if = "is_zero")]
+    disk_low: bool,
     /// Not v2's: what it runs. A lone node has nobody to differ from.
     #[serde(skip_serializing_if = "str::is_empty")]
     app_version: &'a str,
@@ -247,6 +250,7 @@ pub(crate) async fn info(api: &Api) -> ApiResult {
             role: role(node),
             status: status(node.status).0,
             created_at: node.created_at,
+            disk_low: view.disk_low.contains(&node.id),
             app_version: version(&view, node),
         })
         .collect();

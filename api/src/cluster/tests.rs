@@ -53,6 +53,7 @@ pub(crate) fn three() -> ClusterView {
             slot_view(1, 1002, &[1002, 1003, 1001]),
         ],
         metadata: slot_view(u16::MAX, 1002, &[1001, 1002, 1003]),
+        disk_low: Vec::new(),
         missing: None,
     }
 }

@@ -26,6 +26,8 @@ pub struct ClusterView {
     pub slots: Vec<SlotView>,
     /// The metadata group.
     pub metadata: SlotView,
+    /// Nodes that have reached their disk reserve.
+    pub disk_low: Vec<NodeId>,
     /// What must come back before writes are taken again, in a sentence; `None`: nothing.
     pub missing: Option<String>,
 }

@@ -138,6 +138,7 @@ impl Operator {
             nodes,
             slots,
             metadata: slot_view(CLUSTER_SLOT.0),
+            disk_low: self.host.health.disk_space.low_nodes(),
             missing: self.control.outlook().await,
         })
     }

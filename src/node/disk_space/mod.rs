@@ -63,6 +63,11 @@ impl DiskSpace {
         self.wake_coordinator();
     }
 
+    /// The nodes that have reported reaching their reserve.
+    pub(super) fn low_nodes(&self) -> Vec<NodeId> {
+        self.state().low_nodes.iter().copied().collect()
+    }
+
     /// The informational check of /readyz.
     pub(super) fn check(&self) -> Check {
         let State { space, status, .. } = *self.state();
