@@ -24,6 +24,8 @@ const COUNT_MAX: usize = 8_192;
 const SIZE_MAX: usize = 8 << 20;
 /// A full line applies backpressure for as long as a failover may take, before its sessions are closed.
 const FAILOVER_MS: u64 = 5_000;
+/// Small chats have no window, so they can keep a full line growing meanwhile.
+const FAILOVER_COUNT_MAX: usize = 8 * COUNT_MAX;
 
 /// Recipients whose home is not known, or a fan-out whose base channel's slot has no leader.
 #[derive(Debug)]
@@ -80,6 +82,7 @@ impl Line {
     fn is_given_up(&self, now_ms: u64, overdraft: usize) -> bool {
         let timeout_ms = if self.is_full() { FAILOVER_MS } else { KEPT_MS };
         self.size.saturating_sub(SIZE_MAX) > overdraft
+            || self.queue.len() > FAILOVER_COUNT_MAX
             || self.queue.front().is_some_and(|first| first.since_ms + timeout_ms <= now_ms)
     }
 
