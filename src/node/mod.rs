@@ -253,14 +253,14 @@ fn heed(
     Ok(())
 }
 
-/// Waits on a thread until every shard has said that it accepts clients.
+/// Waits on a thread until every shard has said that it accepts clients, and the health monitor has confirmed all groups.
 fn tell_serving(
     shard_count: u16,
     serving: Box<dyn FnOnce() + Send>,
 ) -> anyhow::Result<flume::Sender<()>> {
     let (sender, opened) = flume::unbounded();
     thread::Builder::new().name("serving".into()).spawn(move || {
-        if (0..shard_count).all(|_| opened.recv().is_ok()) {
+        if (0..=shard_count).all(|_| opened.recv().is_ok()) {
             tracing::info!(target: FOCUS, "clients are accepted");
             systemd::tell("", "clients are accepted");
             serving();

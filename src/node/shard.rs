@@ -87,7 +87,7 @@ pub(super) struct Parts {
     pub(super) tls: Option<ClientTls>,
     /// It does on all client ports, not on that of `wssAddr` alone.
     pub(super) is_tls_everywhere: bool,
-    /// Told by each shard when it accepts clients.
+    /// Told by each shard when it accepts clients, and once by the health monitor.
     pub(super) serving: flume::Sender<()>,
     pub(super) webhooks: Webhooks,
     pub(super) hooks: Hooks,
@@ -350,7 +350,7 @@ fn serve(
     let _ = host.api.set(Rc::downgrade(&api));
     if id == ShardId(0) {
         keep_samples(handle, &api);
-        drop(Runtime::spawn(operator.clone().monitor_groups()));
+        drop(Runtime::spawn(operator.clone().monitor_groups(parts.serving.clone())));
         if parts.api.draws_manager_token {
             drop(Runtime::spawn(operator.draw_manager_token()));
         }

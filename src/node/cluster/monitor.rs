@@ -15,8 +15,9 @@ const STARTUP_INTERVAL: Duration = Duration::from_millis(5);
 const PROBATION: Duration = Duration::from_secs(60);
 
 impl Operator {
-    /// Runs on the first shard for as long as the node does.
-    pub(in crate::node) async fn monitor_groups(self) {
+    /// Runs on the first shard for as long as the node does. Notifies `serving` when all groups are first available.
+    pub(in crate::node) async fn monitor_groups(self, serving: flume::Sender<()>) {
+        let mut serving = Some(serving);
         let (control, health) = (&self.control, &self.host.health);
         // Polling starts when leaders are known, so that the backoff does not delay a normal startup.
         let start = Instant::now();
@@ -30,6 +31,10 @@ impl Operator {
             let unavailable: Vec<SlotId> =
                 slots.filter(|slot| observed.led.get(slot).is_none_or(|led| led.stalled)).collect();
             health.set_unavailable(&unavailable);
+            if let Some(serving) = serving.take_if(|_| unavailable.is_empty()) {
+                // The receiver is gone only if the node is stopping.
+                let _ = serving.send(());
+            }
             backoff = (2 * backoff).min(UNHEALTHY_INTERVAL);
             control.pause(if unavailable.is_empty() { HEALTHY_INTERVAL } else { backoff }).await;
         }
