@@ -33,6 +33,8 @@ mod election;
 mod frame;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+#[cfg(test)]
+mod golden_tests;
 mod group;
 mod groups;
 mod inbound;

@@ -22,6 +22,8 @@ pub mod admission;
 mod bootstrap;
 mod fork_guard;
 mod founding;
+#[cfg(test)]
+mod golden_tests;
 pub(crate) mod history;
 mod host;
 mod id_times;
