@@ -1,4 +1,4 @@
-//! Compresses the files of browsers' pages (`web/dist/`) once, so that a node only has to send them.
+//! Compresses the web assets in `web/dist/` at build time, so that nodes only need to send them.
 
 use std::{env, error::Error, fs, io::Write, path::Path};
 

@@ -1,5 +1,5 @@
-//! The command line (docs/settings.md#command-line). Spelled as v2.2.5 spells it, so that scripts and images work
-//! unchanged: boolean flags may carry a value (`--ignoreMissingConfig=true`).
+//! The command line (docs/settings.md#command-line). Flags match v2.2.5 so that scripts and images
+//! work unchanged; boolean flags accept a value (`--ignoreMissingConfig=true`).
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -12,21 +12,21 @@ use crate::config::Sources;
 use crate::data::DataArgs;
 use crate::import::ImportArgs;
 
-/// A message server that WuKongIM v2.2.5 clients, back ends and deployments use unchanged.
+/// A message server compatible with WuKongIM v2.2.5 clients, backends and deployments.
 #[derive(Debug, Parser)]
 #[command(name = "jindou", version, args_override_self = true)]
 #[command(after_help = "Without a command the server runs, with data below $HOME/wukongim.\n\
     Every setting is also an environment variable: see `jindou config --example`.")]
 pub struct Cli {
-    /// What to do instead of running the server
+    /// Subcommand to run instead of the server
     #[command(subcommand)]
     pub command: Option<Command>,
 
-    /// Settings to read (.yaml, .yml, .json, .toml); WK_* variables win over them
+    /// Configuration file (.yaml, .yml, .json, .toml); WK_* variables override it
     #[arg(long, value_name = "FILE", global = true, value_parser = path())]
     pub config: Option<PathBuf>,
 
-    /// Go on when there is no such file; one that cannot be used stops the start
+    /// Continue if the configuration file is missing; an invalid file is still an error
     #[arg(
         short = 'i',
         long = "ignoreMissingConfig",
@@ -40,7 +40,7 @@ pub struct Cli {
     )]
     pub ignore_missing_config: bool,
 
-    /// Run the node detached; come back when it serves. `stop` in the same directory ends it
+    /// Run in the background and return once ready; run `stop` in the same directory to stop it
     #[arg(
         short = 'd',
         long = "daemon",
@@ -67,33 +67,33 @@ pub struct Cli {
     )]
     pub no_stdout: bool,
 
-    /// Whom a detached node tells that it serves: what `--daemon` starts it with
+    /// Address that the daemon notifies once ready; set by `--daemon`
     #[arg(long, value_name = "ADDR", global = true, hide = true)]
     pub pingback: Option<String>,
 
-    /// Run mode where the settings name none: debug, release, bench, test
+    /// Run mode if none is configured: debug, release, bench, test
     #[arg(long, value_name = "MODE", global = true)]
     pub mode: Option<String>,
 }
 
-/// What to do instead of running the server.
+/// The subcommands of `jindou`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Print the settings in force and where each came from
+    /// Print the effective settings and their sources
     Config {
-        /// Print an example file with every key, its default and meaning instead
+        /// Print an example file that documents every setting and its default
         #[arg(long)]
         example: bool,
     },
-    /// End the node that was started with --daemon from this directory
+    /// Stop the node that was started with --daemon from this directory
     Stop,
-    /// Look at a running cluster, and change it
+    /// Inspect and administer a running cluster
     Cluster(ClusterArgs),
     /// Verify or repair the data directory of a stopped node
     Data(DataArgs),
-    /// Copy users, channels, histories and conversations from a running v2.2.5
+    /// Import users, channels, messages and conversations from a running WuKongIM v2.2.5
     Import(ImportArgs),
-    /// Put load on a server and measure it: send, fanout, idle, requests
+    /// Benchmark a server; `jindou bench --help` lists the workloads
     #[command(disable_help_flag = true)]
     Bench {
         /// Arguments of the load generator
@@ -103,10 +103,10 @@ pub enum Command {
 }
 
 impl Cli {
-    /// Where settings are to be read from.
+    /// The configuration sources selected by the flags.
     pub fn sources(&self) -> Sources {
         Sources {
-            // An empty path is none, as for v2.2.5.
+            // An empty path means no file, as in v2.2.5.
             file: self.config.clone().filter(|path| !path.as_os_str().is_empty()),
             ignore_missing: self.ignore_missing_config,
             mode: self.mode.clone().filter(|mode| !mode.is_empty()),
@@ -119,7 +119,7 @@ fn path() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(PathBuf::from)
 }
 
-/// A boolean as Go's flag parser reads it.
+/// Parses a boolean like Go's flag package.
 fn boolean(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),

@@ -1,6 +1,6 @@
-//! Running detached (docs/settings.md#command-line): `-d` starts the node as a process of its own and waits until it
-//! serves; `stop` ends it. Between them stands `./wukongim.pid`, which the node holds locked while it
-//! lives: a number that is left over can't hit another process, and `stop` knows when the node has ended.
+//! Daemon mode (docs/settings.md#command-line): `-d` starts the node in the background and waits
+//! until it is ready, and `stop` terminates it. The node holds a lock on `./wukongim.pid` while it
+//! runs, so a stale PID is never signalled and `stop` can wait for the exit.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -17,28 +17,28 @@ use anyhow::{Context as _, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// In the working directory, as v2.2.5 has it.
+/// Relative to the working directory, as in v2.2.5.
 const PID_FILE: &str = "wukongim.pid";
-/// What the child sends back, in bytes.
+/// Size in bytes of the nonce that the child echoes.
 const NONCE_SIZE: usize = 32;
-/// How long `-d` waits for a node that waits for others.
+/// How long `-d` waits for the node, which may be waiting for its peers.
 const START_MAX: Duration = Duration::from_secs(60);
-/// How long sending the nonce back may take, and reading it.
+/// Timeout for sending or reading the nonce.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// What the parent waits for.
+/// An event that the parent waits for.
 enum Heard {
-    /// The node serves.
+    /// The node is ready.
     Serves,
-    /// The process has ended.
+    /// The process exited.
     Ended(io::Result<ExitStatus>),
 }
 
-/// Starts this program again, detached, and waits until that node serves, at most a minute. What it
-/// says on stderr meanwhile is passed on.
+/// Spawns this binary in the background and waits up to a minute for it to become ready, forwarding
+/// its stderr.
 ///
 /// # Errors
-/// It could not be started, or ended.
+/// The child failed to start or exited.
 pub fn detach(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     let listener = TcpListener::bind(("127.0.0.1", 0)).context("no port to hear the node at")?;
     let nonce = nonce()?;
@@ -54,7 +54,7 @@ pub fn detach(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
         .context("cannot start the node")?;
     let pid = child.id();
     if let Some(mut stdin) = child.stdin.take() {
-        // A child that has ended already is noticed below.
+        // An early exit of the child is detected below.
         let _ = stdin.write_all(&nonce);
     }
     let (heard, hears) = mpsc::channel();
@@ -62,7 +62,7 @@ pub fn detach(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     thread::Builder::new().name("child".into()).spawn(move || watch(child, &ended))?;
     thread::Builder::new().name("pingback".into()).spawn(move || {
         if wait_for(&listener, &nonce) {
-            // Nobody listens any more when the parent has given up.
+            // The receiver is gone if the parent timed out.
             let _ = heard.send(Heard::Serves);
         }
     })?;
@@ -77,16 +77,16 @@ pub fn detach(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Passes the child's stderr on, then waits for its end.
+/// Forwards the child's stderr, then waits for it to exit.
 fn watch(mut child: Child, heard: &mpsc::Sender<Heard>) {
     if let Some(mut stderr) = child.stderr.take() {
-        // It ends when the child closes it.
+        // Returns when the child closes its stderr.
         let _ = io::copy(&mut stderr, &mut io::stderr());
     }
     let _ = heard.send(Heard::Ended(child.wait()));
 }
 
-/// Waits for a connection that brings the nonce; others are not the child's.
+/// Waits for a connection that sends the nonce, ignoring all others.
 fn wait_for(listener: &TcpListener, nonce: &[u8]) -> bool {
     listener.incoming().flatten().any(|mut stream| {
         let mut given = [0; NONCE_SIZE];
@@ -102,27 +102,28 @@ fn nonce() -> io::Result<[u8; NONCE_SIZE]> {
     Ok(nonce)
 }
 
-/// The child's end: a session of its own, and the pid file.
+/// The child's side of daemon mode: a new session and the PID file.
 #[derive(Debug)]
 pub struct Detached {
-    /// Whom to tell that the node serves.
+    /// The address to notify once the node is ready.
     parent: SocketAddr,
     _file: PidFile,
 }
 
 impl Detached {
-    /// Leaves the terminal and takes the pid file of the working directory.
+    /// Detaches from the terminal and locks the PID file in the working directory.
     ///
     /// # Errors
-    /// `pingback` is no address, or a node runs from this directory.
+    /// `pingback` is invalid, or a node is already running from this directory.
     pub fn begin(pingback: &str) -> anyhow::Result<Self> {
         let parent = pingback.parse().context("--pingback: no address")?;
-        // Who leads a session already has no terminal to leave.
+        // Fails only if the process already leads its group or session.
         let _ = nix::unistd::setsid();
         Ok(Self { parent, _file: PidFile::take(Path::new(PID_FILE))? })
     }
 
-    /// Tells the parent that the node serves, by what it wrote to stdin, and lets go of its stderr.
+    /// Returns a callback that releases stderr and signals readiness by echoing the nonce from
+    /// stdin.
     pub fn serving(&self) -> impl FnOnce() + Send + 'static {
         let parent = self.parent;
         move || {
@@ -135,7 +136,7 @@ impl Detached {
 
 fn answer(parent: &SocketAddr) -> io::Result<()> {
     let mut nonce = Vec::new();
-    // More than the nonce nobody sends, and nobody could make use of.
+    // Limit the read; only the nonce is expected.
     io::stdin().take(4096).read_to_end(&mut nonce)?;
     nix::unistd::dup2_stderr(File::options().write(true).open("/dev/null")?)?;
     let mut stream = TcpStream::connect_timeout(parent, ANSWER_MAX)?;
@@ -143,7 +144,7 @@ fn answer(parent: &SocketAddr) -> io::Result<()> {
     stream.write_all(&nonce)
 }
 
-/// A pid file, locked. Dropping it removes it.
+/// A locked PID file, removed on drop.
 #[derive(Debug)]
 struct PidFile {
     file: File,
@@ -179,18 +180,17 @@ impl PidFile {
 
 impl Drop for PidFile {
     fn drop(&mut self) {
-        // Still locked, so it is ours. One that stays is empty and tells nobody anything.
+        // The lock is still held. Truncate first, so that a failed removal leaves no stale PID.
         let _ = self.file.set_len(0);
         let _ = fs::remove_file(&self.path);
     }
 }
 
-/// Ends the node that was started with `-d` from this directory: SIGTERM, as opposed to v2.2.5's
-/// SIGKILL, and back when it has ended. A node ends within a second of
-/// `limits.drainTimeMax`.
+/// Stops the node started with `-d` from this directory and waits for it to exit, which takes at
+/// most `limits.drainTimeMax` plus one second. Sends SIGTERM, whereas v2.2.5 sends SIGKILL.
 ///
 /// # Errors
-/// There is none, or it can't be told.
+/// No such node is running, or it cannot be signalled.
 pub fn stop() -> anyhow::Result<()> {
     let pid = stop_at(Path::new(PID_FILE))?;
     println!("stopped, process {pid}");
@@ -215,7 +215,7 @@ fn stop_at(path: &Path) -> anyhow::Result<i32> {
     let pid = pid.with_context(|| format!("{name} holds no process number"))?;
     kill(Pid::from_raw(pid), Signal::SIGTERM)
         .with_context(|| format!("process {pid} can't be told to stop"))?;
-    // It lets go when it ends.
+    // The node releases the lock when it exits.
     file.lock().with_context(|| format!("cannot wait for process {pid}"))?;
     Ok(pid)
 }

@@ -1,7 +1,6 @@
-//! What the `jindou` binary is made of besides its wiring: the command line, the settings, the log,
-//! the node, and the commands that ask a running one.
+//! Library part of the `jindou` binary: the CLI, configuration, logging and node wiring.
 //!
-//! It is a library so that tests can reach it; nothing else depends on it.
+//! It is a library only so that tests can use it.
 
 pub mod admin;
 pub mod cli;

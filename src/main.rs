@@ -17,8 +17,8 @@ use jindou::{admin, config, daemon, data, import, log, node, welcome, zone};
 static ALLOCATOR: jindou::memory::Allocator = jindou::memory::Allocator;
 
 fn main() -> ExitCode {
-    // Of a huge page that is touched once, all counts as used: 150 MB of a node that has just begun.
-    // Where the kernel does not know the word there is nothing to refuse.
+    // A transparent huge page counts as resident once touched, which costs a fresh node 150 MB.
+    // Kernels that do not support this call are left as they are.
     let _ = nix::sys::prctl::set_thp_disable(true);
     let cli = Cli::parse();
     let ended = run(&cli);
@@ -60,7 +60,8 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
             Some(parent) => {
                 let detached = daemon::Detached::begin(parent)?;
                 let ended = serve(cli, detached.serving());
-                // Whoever stops the node reads its log as soon as the pid file is gone.
+                // Flush first: `stop` returns, and scripts read the log, as soon as the PID file is
+                // gone.
                 log::flush();
                 drop(detached);
                 end(ended?)
@@ -69,7 +70,7 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
     }
 }
 
-/// After the node: nothing, or this program once more in its place, called as it was.
+/// Returns, or re-executes this binary with the same arguments if the node requested a restart.
 fn end(ended: node::Ended) -> anyhow::Result<()> {
     match ended {
         node::Ended::Stopped => Ok(()),
@@ -77,7 +78,7 @@ fn end(ended: node::Ended) -> anyhow::Result<()> {
             log::flush();
             let program = std::env::current_exe()?;
             let mut command = if ignores_hangup {
-                // This process has caught the signal, so the next one would not find it ignored.
+                // This process installed a SIGHUP handler, which exec resets to the default action.
                 let mut nohup = process::Command::new("nohup");
                 nohup.arg(program);
                 nohup
@@ -90,11 +91,11 @@ fn end(ended: node::Ended) -> anyhow::Result<()> {
     }
 }
 
-/// Runs the node, and tells when it serves.
+/// Runs the node and calls `serving` once it is ready.
 fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<node::Ended> {
     let signals = node::Signals::catch()?;
     let config = config::load(&cli.sources())?;
-    // What is not ours is not touched, by log files neither.
+    // Reject a foreign data directory before writing anything, including log files.
     DataDir::look(&config.data_dir)?;
     let is_first = !config.data_dir.join("FORMAT").exists();
     anyhow::ensure!(

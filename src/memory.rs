@@ -1,7 +1,8 @@
-//! The program's allocator, and how what it keeps for later goes back to the system (decision 0012).
+//! The global allocator: mimalloc with a per-shard LIFO cache (decision 0012).
 //!
-//! mimalloc hands a freed block out again when the rest of its page is used up, and by then it has left the processor's
-//! caches. So a shard puts the blocks that it frees on stacks of its own, whoever has allocated them, and takes the top one.
+//! mimalloc reuses a freed block only after the rest of its page is used up, by which time it has
+//! left the CPU caches. Each shard therefore pushes the blocks it frees, regardless of the
+//! allocating thread, onto thread-local stacks and allocates from the top.
 
 #![expect(unsafe_code, reason = "an allocator")]
 
@@ -14,26 +15,26 @@ use std::{
 
 use mimalloc::MiMalloc;
 
-/// What blocks of a class are aligned to, and the step from one class to the next.
+/// The alignment of cached blocks and the step between size classes.
 const ALIGN: usize = 16;
-/// Larger blocks have no class: stacks of those up to 32 KiB save nothing more.
+/// Larger blocks are not cached: caching up to 32 KiB gains nothing more.
 const SIZE_MAX: usize = 512;
-/// Bytes that a thread keeps of each class.
+/// Maximum cached bytes per size class and thread.
 const STACK_SIZE_MAX: usize = 256 << 10;
 
 thread_local! {
-    /// Without a destructor, so that it is there as long as the thread allocates.
+    /// Has no destructor, so it stays usable for as long as the thread allocates.
     static STACKS: [Stack; Class::COUNT] = const { [const { Stack::new() }; Class::COUNT] };
 }
 
-/// Sizes that stand in for each other: 16 bytes, 32 and so on.
+/// A size class: 16 bytes, 32 bytes and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Class(usize);
 
 impl Class {
     const COUNT: usize = SIZE_MAX / ALIGN;
 
-    /// The smallest that fits; `None`: none does.
+    /// The smallest class that fits the layout, if any.
     #[inline]
     fn of(layout: Layout) -> Option<Self> {
         let fits = layout.size() <= SIZE_MAX && layout.align() <= ALIGN;
@@ -45,10 +46,10 @@ impl Class {
     }
 }
 
-/// Free blocks of one class. Each begins with the address of the one below it.
+/// An intrusive free list for one class: each block starts with a pointer to the next.
 struct Stack {
     top: Cell<Option<NonNull<u8>>>,
-    /// How many more it takes.
+    /// Remaining capacity in blocks.
     room: Cell<usize>,
 }
 
@@ -65,50 +66,52 @@ impl Stack {
     #[inline]
     fn pop(&self) -> Option<NonNull<u8>> {
         let top = self.top.get()?;
-        // SAFETY: `push` has written it, and the block has been nobody else's since.
+        // SAFETY: `push` wrote the pointer, and the stack has owned the block since.
         self.top.set(unsafe { top.cast().read() });
         self.room.set(self.room.get() + 1);
         Some(top)
     }
 
-    /// `None`: it is full.
+    /// Returns `None` if the stack is full.
     ///
     /// # Safety
-    /// The block is of this stack's class, and is given up.
+    /// The block must belong to this stack's class, and the caller gives up ownership.
     #[inline]
     unsafe fn push(&self, block: NonNull<u8>) -> Option<()> {
         self.room.set(self.room.get().checked_sub(1)?);
-        // SAFETY: the smallest class has room for an address, and all are aligned for one.
+        // SAFETY: every class is large enough and aligned for a pointer.
         unsafe { block.cast().write(self.top.replace(Some(block))) };
         Some(())
     }
 }
 
-/// mimalloc, and before it the stacks of threads that [keep](keep_freed) what they free.
+/// mimalloc behind a per-thread cache, for threads that [enable](enable_thread_cache) it.
 #[derive(Debug)]
 pub struct Allocator;
 
-// SAFETY: all blocks are mimalloc's, which frees any on any thread. One whose layout has a class was asked of it with the
-// layout of that class, so it fits whoever takes it from a stack.
+// SAFETY: all blocks come from mimalloc, which can free them on any thread. A block whose layout
+// has a class is allocated with the full class size, so it fits any later request of that class.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Some(class) = Class::of(layout) else {
-            // SAFETY: the caller's promises are passed on.
+            // SAFETY: the caller upholds the same contract.
             return unsafe { MiMalloc.alloc(layout) };
         };
         match Stack::of(class, Stack::pop) {
             Some(block) => block.as_ptr(),
-            // SAFETY: takes no pointer. Like any `malloc` it aligns for all that has a class.
+            // SAFETY: takes no pointer. Like any `malloc`, it satisfies the alignment of every
+            // class.
             None => unsafe { libmimalloc_sys::mi_malloc(class.size()).cast() },
         }
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the caller gives the block up, and has had it with this layout.
+        // SAFETY: the caller releases the block, which was allocated with this layout.
         unsafe {
-            // mimalloc forgives a wrong layout and a stack does not: tests end where a dependency gives one.
+            // mimalloc tolerates a wrong layout but the cache does not, so abort in tests if a
+            // dependency passes one.
             if cfg!(debug_assertions)
                 && libmimalloc_sys::mi_usable_size(block.cast()) < layout.size()
             {
@@ -125,13 +128,14 @@ unsafe impl GlobalAlloc for Allocator {
         match Class::of(layout) {
             // SAFETY: as in `alloc`.
             Some(class) => unsafe { libmimalloc_sys::mi_zalloc(class.size()).cast() },
-            // SAFETY: the caller's promises are passed on.
+            // SAFETY: the caller upholds the same contract.
             None => unsafe { MiMalloc.alloc_zeroed(layout) },
         }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: the caller promises that the new size makes a layout, and the block has `layout.size()` bytes.
+        // SAFETY: the caller guarantees that the new size forms a valid layout and that the block
+        // has `layout.size()` bytes.
         unsafe {
             let wanted = Layout::from_size_align_unchecked(size, layout.align());
             match Class::of(wanted) {
@@ -150,12 +154,13 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// While it lives its thread keeps what it frees.
+/// Keeps the current thread's cache enabled until dropped.
 #[derive(Debug)]
 #[must_use]
 pub struct Keeping(PhantomData<*const ()>);
 
-/// For a thread that allocates and frees much, and calls [`give_back`] now and then. A thread has one at a time.
+/// Enables the cache for an allocation-heavy thread, which should call [`release_unused`]
+/// periodically. At most one guard may exist per thread.
 pub fn keep_freed() -> Keeping {
     empty_stacks();
     for_each_stack(|class, stack| stack.room.set(STACK_SIZE_MAX / class.size()));
@@ -176,14 +181,14 @@ fn for_each_stack(work: impl Fn(Class, &Stack)) {
 fn empty_stacks() {
     for_each_stack(|_, stack| {
         while let Some(block) = stack.pop() {
-            // SAFETY: the block is mimalloc's, and was the stack's alone.
+            // SAFETY: the block came from mimalloc and was owned exclusively by the stack.
             unsafe { libmimalloc_sys::mi_free(block.as_ptr().cast()) };
         }
     });
 }
 
-/// Gives back what this thread has freed, and what others have freed of what it had allocated: the
-/// allocator notices the latter when the thread allocates again, which one without work does not.
+/// Returns this thread's free memory to the OS, including blocks freed by other threads. mimalloc
+/// otherwise reclaims those only on allocation, which an idle thread never performs.
 pub fn give_back() {
     empty_stacks();
     // SAFETY: takes no pointers, and may be called by any thread at any time.

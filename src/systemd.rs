@@ -1,4 +1,4 @@
-//! What systemd takes of a service: lines of its journal with their priority, and how it stands.
+//! systemd integration: journal priorities and status notifications.
 
 use std::env;
 use std::fs;
@@ -9,14 +9,15 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use tracing::Level;
 
-/// Whether this stream (1: stdout, 2: stderr) goes to the journal, as its variable says.
+/// Whether a stream (1: stdout, 2: stderr) is connected to the journal, according to
+/// `JOURNAL_STREAM`.
 pub(crate) fn is_journal(stream: u8) -> bool {
     let Ok(journal) = env::var("JOURNAL_STREAM") else { return false };
     let there = fs::metadata(format!("/proc/self/fd/{stream}"));
     there.is_ok_and(|there| journal == format!("{}:{}", there.st_dev(), there.st_ino()))
 }
 
-/// What stands in front of a line there: its priority as syslog has it, which the journal takes off.
+/// The syslog priority prefix for a line, which the journal strips.
 pub(crate) fn priority(level: Level) -> &'static str {
     match level {
         Level::ERROR => "<3>",
@@ -26,7 +27,7 @@ pub(crate) fn priority(level: Level) -> &'static str {
     }
 }
 
-/// Tells how the service stands, as `systemctl status` shows it; `state` goes in front, or is empty.
+/// Sends the status shown by `systemctl status`, preceded by `state` unless that is empty.
 pub(crate) fn tell(state: &str, status: &str) {
     let Some(socket) = env::var_os("NOTIFY_SOCKET") else { return };
     let address = match socket.as_bytes().strip_prefix(b"@") {
@@ -34,7 +35,7 @@ pub(crate) fn tell(state: &str, status: &str) {
         None => SocketAddr::from_pathname(&socket),
     };
     let text = format!("{state}\nSTATUS={}", status.replace('\n', " "));
-    // A service works without a listener, too.
+    // Notification is best effort.
     let _ = address.and_then(|address| {
         UnixDatagram::unbound()?.send_to_addr(text.trim_start().as_bytes(), &address)
     });

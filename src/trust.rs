@@ -1,5 +1,5 @@
-//! Whom this program believes when it calls others over HTTPS: the authorities of the system, and for webhooks and
-//! datasources those of `caFile`, for a company's back ends show what the company has signed.
+//! Trust roots and clients for outbound HTTPS: the system's CAs and, for webhooks and datasources,
+//! the private CAs in `caFile`.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -11,10 +11,10 @@ use ureq::{
     typestate::AgentScope,
 };
 
-/// How HTTPS is spoken with back ends.
+/// The TLS configuration for backends.
 ///
 /// # Errors
-/// `caFile` cannot be read, or holds no certificate.
+/// `caFile` is unreadable or contains no certificate.
 pub(crate) fn tls(ca_file: Option<&Path>) -> anyhow::Result<TlsConfig> {
     let mut all = of_system();
     if let Some(path) = ca_file {
@@ -31,17 +31,17 @@ pub(crate) fn tls(ca_file: Option<&Path>) -> anyhow::Result<TlsConfig> {
     Ok(believing(&all))
 }
 
-/// How it is spoken with other servers, by the authorities of the system alone.
+/// A TLS configuration that trusts only the system's CAs.
 pub(crate) fn system() -> TlsConfig {
     believing(&of_system())
 }
 
-/// What asks another server, which has so long for each answer.
+/// An HTTP client with a total timeout per request.
 pub(crate) fn agent(tls: TlsConfig, call_max: Duration) -> Agent {
     Agent::new_with_config(agent_config(tls, call_max).build())
 }
 
-/// The same, which goes nowhere but where it is sent.
+/// Like [`agent`], but does not follow redirects.
 pub(crate) fn agent_without_redirects(tls: TlsConfig, call_max: Duration) -> Agent {
     Agent::new_with_config(agent_config(tls, call_max).max_redirects(0).build())
 }
@@ -55,7 +55,7 @@ fn agent_config(tls: TlsConfig, call_max: Duration) -> ConfigBuilder<AgentScope>
         .tls_config(tls)
 }
 
-/// Why a call has failed, for the log. Some errors repeat the URL, in which there may be a password or token.
+/// Formats a request error without the URL, which may contain a password or token.
 pub(crate) fn told(error: &ureq::Error) -> String {
     if matches!(error, ureq::Error::BadUri(_)) {
         return "the URL names no host that could be called".to_owned();
@@ -69,7 +69,7 @@ fn of_system() -> Vec<Certificate<'static>> {
 }
 
 fn believing(all: &[Certificate<'static>]) -> TlsConfig {
-    // An image without ca-certificates has none.
+    // Fall back to the bundled roots in an image without ca-certificates.
     let roots = if all.is_empty() { RootCerts::WebPki } else { RootCerts::new_with_certs(all) };
     TlsConfig::builder().root_certs(roots).build()
 }
@@ -117,7 +117,7 @@ mod tests {
             for stream in listener.incoming() {
                 let session = ServerConnection::new(server.clone()).unwrap();
                 let mut stream = StreamOwned::new(session, stream.unwrap());
-                // Who does not believe it ends the handshake.
+                // A client that does not trust the certificate aborts the handshake.
                 if stream.read(&mut [0; 4096]).is_ok() {
                     stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").unwrap();
                 }

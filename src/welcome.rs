@@ -1,10 +1,10 @@
-//! What somebody who starts a node by hand wants to know next: where to look.
+//! The banner printed on a node's first interactive start.
 
 use std::fmt::Write as _;
 
 use crate::config::{Config, ListenAddr, Mode};
 
-/// The addresses to open, as lines for a terminal.
+/// Formats the URLs of the enabled web pages.
 #[must_use]
 pub fn addresses(config: &Config) -> String {
     let listen = &config.listen;
@@ -17,12 +17,12 @@ pub fn addresses(config: &Config) -> String {
     };
     line("chat", listen.demo.as_ref(), "/chatdemo/");
     line("manager", listen.manager.as_ref(), "/web/");
-    // Its documentation is shut in release.
+    // `/docs` is disabled in release mode.
     line("API", Some(&listen.http), if config.mode == Mode::Release { "/health" } else { "/docs" });
     lines
 }
 
-/// Host and port at which a listener is reached.
+/// The host and port for reaching a listener.
 fn reached(listener: &ListenAddr, host: &str) -> String {
     let is_everywhere = matches!(listener.host.as_str(), "" | "0.0.0.0" | "::");
     let host = if host.is_empty() { "127.0.0.1" } else { host };

@@ -1,4 +1,4 @@
-//! Local time: the zone that TZ names, else that of `/etc/localtime`, else UTC.
+//! The local time zone: from `TZ`, else `/etc/localtime`, else UTC.
 
 use std::{env, sync::LazyLock, time::Duration};
 
@@ -6,17 +6,17 @@ use jiff::{SignedDuration, Timestamp, ZonedDateTime, tz::TimeZone};
 
 static ZONE: LazyLock<TimeZone> = LazyLock::new(|| TimeZone::try_system().unwrap_or(TimeZone::UTC));
 
-/// How many seconds local time is ahead of UTC, at a moment in Unix seconds.
+/// The UTC offset in seconds at a Unix time.
 pub fn offset(unix_s: i64) -> i32 {
     Timestamp::from_second(unix_s).map_or(0, |time| ZONE.to_offset(time).seconds())
 }
 
-/// A moment in local time.
+/// Converts a Unix time to local time.
 pub(crate) fn local(since_epoch: Duration) -> ZonedDateTime {
     in_zone(since_epoch, ZONE.clone())
 }
 
-/// A moment in UTC, for what must keep its order.
+/// Converts a Unix time to UTC, for names that must sort chronologically.
 pub(crate) fn utc(since_epoch: Duration) -> ZonedDateTime {
     in_zone(since_epoch, TimeZone::UTC)
 }
@@ -26,7 +26,7 @@ fn in_zone(since_epoch: Duration, zone: TimeZone) -> ZonedDateTime {
     Timestamp::from_duration(since_epoch).unwrap_or_default().to_zoned_datetime(zone)
 }
 
-/// What is to be told of a TZ that names no zone.
+/// Describes the error if `TZ` is set to an invalid zone.
 pub fn fault() -> Option<String> {
     let error = TimeZone::try_system().err()?;
     let name = env::var("TZ").ok().filter(|name| !name.is_empty())?;

@@ -58,7 +58,7 @@ struct Window {
 }
 
 pub(crate) struct Admission {
-    /// Only those in use.
+    /// Only windows in use.
     windows: RefCell<Map<Scope, Window>>,
     unit_size: usize,
 }
@@ -76,7 +76,7 @@ pub(crate) struct Reservation<'a> {
 pub(crate) type Permit<'a> = [Reservation<'a>; 3];
 
 impl Api {
-    /// Waits for room for the message or stream event of this call.
+    /// Waits until this request's message or stream event is admitted.
     pub(crate) async fn admit(
         &self,
         call: &Call,

@@ -1,4 +1,5 @@
-//! From a request to its answer: the order of checks that every path shares (docs/http-api.md#who-is-let-in).
+//! Request dispatch: routing, authentication and authorization for every path
+//! (docs/http-api.md#who-is-let-in).
 
 use std::{cell::RefCell, net::IpAddr, rc::Rc};
 
@@ -40,7 +41,7 @@ mod origins;
 pub struct Api {
     pub(crate) node: Box<dyn Node>,
     pub(crate) settings: ApiSettings,
-    /// Shared with answers that are being written.
+    /// Shared with responses that are being serialized.
     pub(crate) texts: Rc<MessageTexts>,
     pub(crate) admission: Admission,
     routes: Routes,
@@ -48,74 +49,75 @@ pub struct Api {
     refusals: RefCell<Refusals>,
 }
 
-/// Which port a request came to; that of the demo has no API.
+/// The port that received a request. The demo port has no API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
-    /// Back ends' (5001).
+    /// The backend API port (5001).
     Api,
-    /// The manager's (5300).
+    /// The manager port (5300).
     Manager,
-    /// That of `/metrics` alone (`metrics.addr`).
+    /// The dedicated `/metrics` port (`metrics.addr`).
     Metrics,
 }
 
-/// A request that may pass, by its head.
+/// A request that is routed and authorized, but whose body is not read yet.
 pub struct Judged {
     handler: Handler,
     body_size_max: usize,
     act: Option<Act>,
     path: String,
-    /// The origin whose page may see the answer.
+    /// The CORS origin allowed to read the response.
     origin: Option<HeaderValue>,
     takes_file: bool,
     call: Call,
 }
 
 impl Judged {
-    /// The largest body that the request may have.
+    /// The body size limit.
     #[must_use]
     pub fn body_size_max(&self) -> usize {
         self.body_size_max
     }
 
-    /// The name of the plugin that is its body, which goes to disk while it comes: [`Self::has_taken`] is next.
+    /// The file name, if the body is a plugin upload. Stream it to disk, then call
+    /// [`Self::set_upload`].
     #[must_use]
     pub fn file(&self) -> Option<&str> {
         self.takes_file.then(|| self.call.query.text("file"))
     }
 
-    /// What has become of it.
+    /// Records the result of receiving the upload.
     pub fn has_taken(&mut self, upload: Result<Upload, String>) {
         self.call.upload = Some(upload);
     }
 }
 
-/// A request whose path is found, with what the handlers read from it.
+/// A routed request, as passed to handlers.
 pub(crate) struct Call {
     pub(crate) method: Method,
-    /// Only of calls that plugins answer.
+    /// Set only for requests forwarded to plugins.
     pub(crate) headers: HeaderMap,
     pub(crate) params: Params,
     pub(crate) query: Query,
     pub(crate) body: Bytes,
-    /// The file that it has brought instead.
+    /// The uploaded file, which replaces `body`.
     pub(crate) upload: Option<Result<Upload, String>>,
-    /// Where it comes from, gateways left out.
+    /// The client address, skipping trusted proxies.
     pub(crate) client: IpAddr,
     pub(crate) caller: Caller,
-    /// Only the plan is wanted.
+    /// Set if the request is a dry run.
     pub(crate) plan_of: Option<Planned>,
-    /// How many elements its lists may have.
+    /// The maximum length of lists in the body.
     count_max: usize,
 }
 
-/// So many elements a list may always have: what has a bound of its own says so itself.
+/// The floor for the parser's list limit, so that routes with their own limit can report it.
 const COUNT_MIN: usize = 10_000;
-/// The largest body that is read again for the names in it.
+/// The largest body that is parsed again to log its subject.
 const WHO_SIZE_MAX: usize = 64 << 10;
 
 body! {
-    /// Whom a call is about, by the names that most bodies have.
+    /// The common body fields that identify a request's subject.
     Who { uid: String, from_uid: String, login_uid: String, channel_id: String, }
 }
 
@@ -124,7 +126,7 @@ impl Call {
         json::read(&self.body, self.count_max.max(COUNT_MIN))
     }
 
-    /// Reads a body that is a list and may be long, while others have their turns.
+    /// Parses a body that is a potentially long list, yielding periodically.
     pub(crate) async fn read_list<T: Field + Default>(
         &self,
         node: &dyn Node,
@@ -133,7 +135,7 @@ impl Call {
         json::read_list(&self.body, count_max, || node.pause()).await
     }
 
-    /// Whom it is about, for the log; where it came from if it does not say.
+    /// The request's subject for logging, falling back to the client address.
     fn who(&self) -> String {
         let who = if self.body.len() > WHO_SIZE_MAX { None } else { self.read::<Who>().ok() };
         let Who { uid, from_uid, login_uid, channel_id } = who.unwrap_or_default();
@@ -143,25 +145,26 @@ impl Call {
     }
 }
 
-/// Before the path of a change: what it would do. A node without plans has no such path, and changes nothing.
+/// The path prefix of dry runs. A node without dry-run support has no such path, so it changes
+/// nothing.
 const PLAN: &str = "/manager/plan";
-/// Before the names of v2's charts.
+/// The path prefix of v2's charts.
 const CHARTS: &str = "/metrics/";
 
-/// What Prometheus reads.
+/// The Prometheus scrape path.
 const METRICS: &str = "/metrics";
 
-/// Whether a path is this folder or in it.
+/// Whether `path` is `prefix` or lies below it.
 fn is_in(path: &str, folder: &str) -> bool {
     path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// A call that puts several questions, one after the other, has its answer within this time: each of
-/// them alone may take nearly as long.
+/// The overall timeout of an HTTP request that makes sequential shard requests, each of which could
+/// take nearly as long.
 const CALL_MS_MAX: u64 = 6_000;
 
 impl Api {
-    /// An API over a shard.
+    /// Creates the API for a shard.
     pub fn new(node: impl Node + 'static, settings: ApiSettings) -> Self {
         Self {
             routes: Routes::new(settings.stress_on, settings.profiling_on),
@@ -174,21 +177,21 @@ impl Api {
         }
     }
 
-    /// What it asks.
+    /// The underlying shard handle.
     pub fn node(&self) -> &dyn Node {
         &*self.node
     }
 
-    /// When a call that begins now has its answer, for [`Node::ask_by`].
+    /// The deadline of a request that starts now, for [`Node::request_until`].
     pub(crate) fn until_ms(&self) -> u64 {
         self.node.now().mono_ms + CALL_MS_MAX
     }
 
-    /// Judges a request by its head: what is refused for its path, its token or its rights is answered
-    /// before any of its body is read. Boxed, so that only this crate compiles the routes.
+    /// Routes, authenticates and authorizes a request before any of its body is read. Boxed, so
+    /// that only this crate compiles the routes.
     ///
     /// # Errors
-    /// The answer, if there is one without the body.
+    /// The final response, if it does not depend on the body.
     pub fn judge<'a>(
         &'a self,
         port: Port,
@@ -221,8 +224,8 @@ impl Api {
         })
     }
 
-    /// What the manager port serves without a log-in: the way in, its pages, and if that is allowed what Prometheus
-    /// reads, and charts.
+    /// Whether the manager port serves this path without a login: the login route, the web UI and,
+    /// if permitted, metrics and charts.
     fn is_open(&self, path: &str, headers: &HeaderMap) -> bool {
         let may_measure = || self.settings.metrics.is_open || self.shows_metrics_token(headers);
         is_in(path, "/manager/login")
@@ -277,7 +280,7 @@ impl Api {
             }
             Port::Api => {
                 let mut caller = self.caller(head, &query).await;
-                // A gateway on this machine that does not say for whom it speaks comes from here, too.
+                // A local reverse proxy that sets no forwarding headers also looks local.
                 if caller == Caller::Local
                     && self.rights.is_for_known(&head.method, path)
                     && !self.node.is_operators(head.peer).await
@@ -288,7 +291,7 @@ impl Api {
                 (caller, may)
             }
         };
-        // Whoever may look may see what would happen.
+        // Read permission is enough for a dry run.
         if !(may || plan_of.is_some() && caller.may_read(users, VIEW)) {
             self.settings.login.attempts.refused_right();
             self.tell_refused(path, &client.to_string(), "the caller has no right to it");
@@ -303,7 +306,8 @@ impl Api {
                     Behind::Page(page) => return Err(page(path, head)),
                     Behind::Handler(handler) => handler,
                 };
-                // Back ends end connections and bind users all day: these are no acts of an operator, as installing is.
+                // Backends routinely close connections and bind users, so those requests are not
+                // audited. Installs always are.
                 let is_back_end = port == Port::Api
                     && !row.takes_file
                     && matches!(row.need, Need::Known(_) | Need::Shown(_))
@@ -337,7 +341,8 @@ impl Api {
         }
     }
 
-    /// Who calls an open path. It matters for charts: whoever may read sees more than a day.
+    /// Identifies the caller of a public path. Callers with read permission may chart more than one
+    /// day.
     async fn visitor(&self, head: &HttpRequest, query: &Query, path: &str) -> Caller {
         if !path.starts_with(CHARTS) {
             return Caller::Anyone;
@@ -347,7 +352,7 @@ impl Api {
         reader.unwrap_or(Caller::Anyone)
     }
 
-    /// Answers a request that may pass.
+    /// Runs the handler of an authorized request.
     pub fn answer(&self, judged: Judged, body: Bytes) -> LocalBoxFuture<'_, HttpResponse> {
         Box::pin(self.answer_whole(judged, body))
     }
@@ -372,7 +377,7 @@ impl Api {
         response
     }
 
-    /// Answers a request that has come whole, on the API port (5001).
+    /// Handles a fully buffered request on the API port (5001).
     pub async fn handle(&self, request: HttpRequest) -> HttpResponse {
         self.serve(Port::Api, request).await
     }
@@ -387,12 +392,12 @@ impl Api {
         }
     }
 
-    /// Whether a caller may see what stands in messages.
+    /// Whether the caller may read message payloads.
     pub(crate) fn shows_contents(&self, call: &Call) -> bool {
         call.caller.may_read(&self.settings.login.users, CONTENTS)
     }
 
-    /// Has the log say that a call was refused, once in a while for the same.
+    /// Logs a rejected request. Repeats are rate-limited.
     pub(crate) fn tell_refused(&self, what: &str, who: &str, why: &str) {
         let now_ms = self.node.now().mono_ms;
         if let Some(line) = self.refusals.borrow_mut().tell(what, who, why, now_ms) {
@@ -400,14 +405,14 @@ impl Api {
         }
     }
 
-    /// Has the log say what a caller may have overlooked, once in a while.
+    /// Logs a rate-limited warning about a likely mistake by the caller.
     pub(crate) fn hint(&self, text: &str) {
         if self.refusals.borrow_mut().reminds(text, self.node.now().mono_ms) {
             self.node.warn(text);
         }
     }
 
-    /// Answers a request on the demo port (5172).
+    /// Handles a request on the demo port (5172).
     pub fn handle_demo(&self, request: &HttpRequest) -> HttpResponse {
         demo::answer(request, &self.settings.addresses)
     }
@@ -421,7 +426,7 @@ impl Api {
     }
 }
 
-/// A redirect to the path with one slash more or less at its end.
+/// Redirects to the path with its trailing slash added or removed.
 fn elsewhere(head: &HttpRequest, mut place: String) -> HttpResponse {
     if !head.query.is_empty() {
         place = format!("{place}?{}", head.query);
@@ -440,7 +445,7 @@ fn not_implemented() -> HttpResponse {
     )
 }
 
-/// A path that is no path.
+/// The response to a malformed path.
 fn bad_request() -> HttpResponse {
     HttpResponse::text(
         StatusCode::BAD_REQUEST,
@@ -449,7 +454,7 @@ fn bad_request() -> HttpResponse {
     )
 }
 
-/// What the manager port answers to who is not known (docs/http-api.md#manager-port).
+/// The manager port's response to an unauthenticated caller (docs/http-api.md#manager-port).
 fn unknown_caller(refused: Refused) -> HttpResponse {
     #[derive(Serialize)]
     struct Body {

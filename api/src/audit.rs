@@ -1,5 +1,5 @@
-//! What operators have done: GET /cluster/audit (docs/http-api.md#audit-list). Group 0 keeps the newest acts,
-//! so that every node tells the same.
+//! The audit log of admin actions: GET /cluster/audit (docs/http-api.md#audit-list). The metadata
+//! group stores the latest entries, so every node returns the same log.
 
 use std::net::IpAddr;
 
@@ -22,29 +22,29 @@ use crate::{
     stress::{AddBody, StartBody},
 };
 
-/// What the keys of acts begin with.
+/// The key prefix of audit entries.
 const LIST: &str = "audit/";
-/// Acts that are kept.
+/// The number of entries retained.
 const KEPT_MAX: u32 = 500;
-/// Characters of a text that are kept.
+/// Strings are truncated to this many characters.
 const TEXT_MAX: usize = 300;
-/// How long an act waits for its entry, in ms: without a majority there is none.
+/// How long an action waits for its audit entry, which cannot commit without a quorum.
 const WAIT_MS_MAX: u64 = 1_000;
-/// Rows of a page when nothing is said, and at most.
+/// The default and maximum page size.
 const LIMIT_DEFAULT: usize = 50;
 const LIMIT_MAX: usize = 500;
 
-/// Tells to what something was done, and how.
+/// Returns the target and detail of an action.
 pub(crate) type Tell = fn(&Call) -> (String, String);
 
-/// What a route does, for the list.
+/// Describes a route for the audit log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Act {
     pub(crate) name: &'static str,
     pub(crate) tell: Tell,
 }
 
-/// An act as it is kept.
+/// A stored admin action.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Entry {
@@ -59,7 +59,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// As the log has it.
+    /// Formats the entry for the process log.
     fn line(&self) -> String {
         let Self { user, address, act, target, detail, ok, msg, .. } = self;
         let detail = if detail.is_empty() { String::new() } else { format!(", {detail:?}") };
@@ -75,7 +75,7 @@ pub(crate) struct EntryJson {
     entry: Entry,
 }
 
-/// Of a slot that the path names.
+/// Describes an action on the slot in the path.
 pub(crate) fn slot(call: &Call) -> (String, String) {
     let detail = match call.read::<MigrateBody>() {
         Ok(body) if body.migrate_to != 0 => format!("{} to {}", body.migrate_from, body.migrate_to),
@@ -84,19 +84,19 @@ pub(crate) fn slot(call: &Call) -> (String, String) {
     (format!("slot {}", call.params.text("id")), detail)
 }
 
-/// Of a node that the path names.
+/// Describes an action on the node in the path.
 pub(crate) fn node(call: &Call) -> (String, String) {
     let addr = call.read::<ReplaceBody>().map(|body| body.addr).unwrap_or_default();
     (format!("node {}", call.params.text("id")), addr)
 }
 
-/// Of a connection.
+/// Describes an action on a connection.
 pub(crate) fn connection(call: &Call) -> (String, String) {
     let body = call.read::<EndBody>().unwrap_or_default();
     (body.uid, format!("connection {}", body.conn_id))
 }
 
-/// Of a channel.
+/// Describes an action on a channel.
 pub(crate) fn channel(call: &Call) -> (String, String) {
     let body = call.read::<ListBody>().unwrap_or_default();
     let members = call.read::<SubscriberBody>().unwrap_or_default();
@@ -109,24 +109,24 @@ pub(crate) fn channel(call: &Call) -> (String, String) {
     )
 }
 
-/// Names, and in front of several how many there are: the end of a long text is not kept.
+/// Joins uids. The count comes first, because long strings are truncated.
 fn names(uids: &[String]) -> String {
     let names = uids.join(", ");
     if uids.len() > 1 { format!("{} users: {names}", uids.len()) } else { names }
 }
 
-/// Of a user.
+/// Describes an action on a user.
 pub(crate) fn user(call: &Call) -> (String, String) {
     (call.read::<UserBody>().unwrap_or_default().uid, String::new())
 }
 
-/// Of a user's binding to a plugin.
+/// Describes an action on a user's plugin binding.
 pub(crate) fn binding(call: &Call) -> (String, String) {
     let body = call.read::<BindingBody>().unwrap_or_default();
     (body.uid, format!("plugin {}", body.plugin_no))
 }
 
-/// Of a plugin, which the path or the body names.
+/// Describes an action on the plugin named in the path or body.
 pub(crate) fn plugin(call: &Call) -> (String, String) {
     let body = call.read::<UninstallBody>().unwrap_or_default();
     let name = Some(body.plugin_no).filter(|name| !name.is_empty());
@@ -134,7 +134,7 @@ pub(crate) fn plugin(call: &Call) -> (String, String) {
     (format!("plugin {name}"), format!("node {}", body.node_id))
 }
 
-/// Of a plugin that is installed, and which it is.
+/// Describes a plugin install, with the file's size and digest.
 pub(crate) fn upload(call: &Call) -> (String, String) {
     let detail = match &call.upload {
         Some(Ok(Upload { size, sha256, .. })) => format!("{size} bytes, SHA-256 {sha256}"),
@@ -143,7 +143,7 @@ pub(crate) fn upload(call: &Call) -> (String, String) {
     (format!("plugin {}", call.query.text("file")), detail)
 }
 
-/// Of a tester, and the people whom it is to be.
+/// Describes an action on a load tester, with its number of simulated users.
 pub(crate) fn tester(call: &Call) -> (String, String) {
     let added = call.read::<AddBody>().unwrap_or_default().addr;
     let StartBody { no, online, .. } = call.read().unwrap_or_default();
@@ -151,12 +151,12 @@ pub(crate) fn tester(call: &Call) -> (String, String) {
     (format!("tester {added}{no}"), detail)
 }
 
-/// Of the node that goes on alone.
+/// Describes a forced recovery from quorum loss.
 pub(crate) fn cluster(_: &Call) -> (String, String) {
     ("cluster".to_owned(), String::new())
 }
 
-/// As much of a text as is kept. One that goes on says so.
+/// Truncates to `TEXT_MAX` characters, marking the cut with an ellipsis.
 fn short(text: &str) -> String {
     match text.char_indices().nth(TEXT_MAX) {
         Some((end, _)) => format!("{}…", text.split_at(end).0),
@@ -175,7 +175,7 @@ fn who(caller: &Caller) -> Option<&str> {
 }
 
 impl Api {
-    /// Notes what somebody did who has said who it is.
+    /// Records an action in the audit log if the caller is identified.
     pub(crate) async fn note_act(&self, act: Act, call: &Call, result: &ApiResult) {
         let Some(user) = who(&call.caller) else { return };
         let (target, detail) = (act.tell)(call);
@@ -195,7 +195,7 @@ impl Api {
                 .unwrap_or_default(),
         };
         self.node.note(&entry.line());
-        // Nothing in an entry has no form in JSON.
+        // Serializing an entry cannot fail.
         let value = serde_json::to_vec(&entry).unwrap_or_default();
         let request =
             Request::AppendClusterKey { list: LIST.to_owned(), value, count_max: KEPT_MAX };
@@ -207,7 +207,7 @@ impl Api {
         }
     }
 
-    /// The newest acts, before one of them if it is named.
+    /// The newest entries, optionally before a given ID, and whether more exist.
     pub(crate) async fn acts(
         &self,
         before: Option<u64>,
@@ -227,7 +227,7 @@ impl Api {
     }
 }
 
-/// An entry with its number, which stands in front of it.
+/// Decodes an entry and the ID that prefixes it.
 fn read(value: &[u8]) -> Option<(u64, Entry)> {
     let (number, entry) = value.split_first_chunk::<8>()?;
     Some((u64::from_le_bytes(*number), serde_json::from_slice(entry).ok()?))

@@ -77,7 +77,7 @@ pub(crate) async fn create(api: &Api, call: &Call) -> ApiResult {
     done(&reply, "创建或更新频道失败")
 }
 
-/// POST /channel/info: creates or updates the flags only. No id is refused, the empty one neither.
+/// POST /channel/info: creates or updates only the flags. Accepts any ID, even an empty one.
 pub(crate) async fn info(api: &Api, call: &Call) -> ApiResult {
     let body: InfoBody = call.read().map_err(Refusal::bad_body)?;
     api.settings.check_channel(&body.channel_id, body.channel_type)?;

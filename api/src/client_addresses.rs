@@ -1,5 +1,5 @@
-//! Where clients connect: /route and /route/batch (docs/http-api.md#system). Every node answers with its own
-//! addresses; any node takes any user.
+//! Client connection addresses: /route and /route/batch (docs/http-api.md#system). Each node
+//! returns its own, because any node accepts any user.
 
 use serde::Serialize;
 

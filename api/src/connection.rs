@@ -16,9 +16,9 @@ use crate::{
     time::{duration, rfc3339},
 };
 
-/// How many connections a list shows when the caller says nothing.
+/// The default page size.
 const LIMIT_DEFAULT: usize = 20;
-/// How many it shows at most.
+/// The maximum page size.
 const LIMIT_MAX: usize = 10_000;
 
 /// One connection, as v2 shows it.
@@ -79,7 +79,7 @@ impl ConnectionJson {
     }
 }
 
-/// A device by flag and level.
+/// v2's label for a device flag and level.
 fn device(flag: u8, level: u8) -> String {
     let name = match flag {
         0 => "App",
@@ -91,7 +91,7 @@ fn device(flag: u8, level: u8) -> String {
     format!("{name}({level})")
 }
 
-/// Every connection of a node, from all shards; nodes of a cluster have the same number of them.
+/// All connections of a node, across its shards. All nodes have the same shard count.
 pub(crate) async fn all(api: &Api, node_id: u64) -> Result<Vec<ConnectionInfo>, Refusal> {
     let asked = (0..api.node.shards())
         .map(|shard| api.node.ask(shard_at(api, node_id, ShardId(shard)), Request::Connections));
@@ -105,7 +105,7 @@ pub(crate) async fn all(api: &Api, node_id: u64) -> Result<Vec<ConnectionInfo>, 
     Ok(connections)
 }
 
-/// How many to show, from what was asked.
+/// Applies the default and maximum to a requested page size.
 pub(crate) fn limit(asked: i64) -> usize {
     match usize::try_from(asked) {
         Ok(0) | Err(_) => LIMIT_DEFAULT,
@@ -122,7 +122,7 @@ struct ConnzJson {
     limit: usize,
 }
 
-/// GET /connz. `total` counts every socket; shown are those past CONNECT.
+/// GET /connz. `total` counts every socket, but only those past CONNECT are listed.
 pub(crate) async fn connz(api: &Api, call: &Call) -> ApiResult {
     let query = &call.query;
     let offset = usize::try_from(query.signed("offset")).unwrap_or(0);
@@ -147,9 +147,8 @@ pub(crate) async fn connz(api: &Api, call: &Call) -> ApiResult {
     }))
 }
 
-/// Sorts by what the caller names, with `Desc` behind it from the largest down. Equal ones, and
-/// all when the name is unknown, stand in the order in which they were accepted: v2's ids grow
-/// with time, ours need not.
+/// Sorts by the named key, descending if it ends in `Desc`. Ties and unknown keys fall back to
+/// accept order: v2's IDs grow with time, but ours need not.
 fn sort(connections: &mut [ConnectionInfo], by: &str, now_ms: i64) {
     let age = |since: i64| u64::try_from(now_ms.saturating_sub(since)).unwrap_or(0);
     let (name, is_descending) = match by.strip_suffix("Desc") {
@@ -183,7 +182,7 @@ fn sort(connections: &mut [ConnectionInfo], by: &str, now_ms: i64) {
     }
 }
 
-/// Whether a node id in a request means this node. 0 does.
+/// Whether a node ID in a request refers to this node, as 0 always does.
 pub(crate) fn is_here(api: &Api, node_id: u64) -> bool {
     node_id == 0 || node_id == api.settings.node.0
 }
@@ -193,8 +192,8 @@ body! {
     EndBody { uid: String, conn_id: i64, node_id: u64, op_node_id: u64, }
 }
 
-/// POST /conn/kick (with a DISCONNECT first) and /conn/remove. A connection that isn't there is
-/// no error.
+/// POST /conn/kick (which sends DISCONNECT first) and /conn/remove. An unknown connection is not an
+/// error.
 pub(crate) async fn end(api: &Api, call: &Call, kick: bool) -> ApiResult {
     let body: EndBody = call.read()?;
     if !is_here(api, body.op_node_id) {
@@ -223,19 +222,19 @@ pub(crate) async fn end(api: &Api, call: &Call, kick: bool) -> ApiResult {
     }
     let request = Request::EndConnection { uid: body.uid.into(), conn, kick };
     let reply = api.node.ask(shard_at(api, node_id, conn.shard()), request).await;
-    // A node that is not there has no connections.
+    // An unknown or unreachable node has no connections.
     if matches!(reply, Reply::Failed(Failure::NoLeader)) && !is_here(api, node_id) {
         return Ok(ok());
     }
     done(&reply, "")
 }
 
-/// A shard of the node that a request names.
+/// Addresses a shard on the requested node.
 fn shard_at(api: &Api, node_id: u64, shard: ShardId) -> Target {
     if is_here(api, node_id) { Target::Shard(shard) } else { Target::Node(NodeId(node_id), shard) }
 }
 
-/// The refusal when a node does not answer: nobody knows it, or it can't be reached.
+/// The error for a node that is unknown or unreachable.
 fn unknown_node(reply: &Reply, text: &'static str) -> Refusal {
     if matches!(reply, Reply::Failed(Failure::NoLeader)) {
         Refusal::Rule(text)

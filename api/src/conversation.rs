@@ -1,8 +1,8 @@
-//! Conversations: one user's view of the channels (docs/http-api.md#conversations).
+//! Conversations: a user's view of their channels (docs/http-api.md#conversations).
 //!
-//! A row keeps what can't be computed: the read position and the deletion mark. Everything else is
-//! asked of the channels at the time of the sync ([`summaries`]). Where a list is cut, it is first
-//! asked which channels have the newest messages, and then what those few show.
+//! A row stores only the read and deletion positions. Everything else is fetched from the channels
+//! during a sync ([`summaries`]). A truncated list first fetches sort keys, then the contents of
+//! only the newest conversations.
 
 pub(crate) mod read_mark;
 pub(crate) mod summaries;
@@ -34,11 +34,11 @@ use crate::{
     stream::{Detail, Shown, Streams},
 };
 
-/// How many recent messages an item has when syncByChannels is not told.
+/// The default number of recent messages per item in syncByChannels.
 pub(crate) const RECENT_COUNT_DEFAULT: usize = 15;
-/// How many channels one syncByChannels may name.
+/// The maximum number of channels in one syncByChannels request.
 pub(crate) const CHANNEL_COUNT_MAX: usize = 10_000;
-/// Conversations of a page.
+/// The default and maximum page size.
 const PAGE_SIZE_DEFAULT: i64 = 100;
 const PAGE_SIZE_MAX: i64 = 500;
 
@@ -73,10 +73,10 @@ struct ItemJson<'a> {
     recents: Shown<'a>,
 }
 
-/// About how many bytes an item has as JSON, without its recent messages.
+/// The approximate JSON size of an item, excluding its recent messages.
 const ITEM_SIZE: usize = 320;
 
-/// The items as an answer.
+/// Serializes the items within the response size limit.
 fn list(mut items: Vec<ItemJson<'_>>) -> HttpResponse {
     let mut size = items.iter().map(|item| item.recents.size()).sum();
     if size > RESPONSE_SIZE_MAX {
@@ -86,8 +86,8 @@ fn list(mut items: Vec<ItemJson<'_>>) -> HttpResponse {
     HttpResponse::json(StatusCode::OK, to_json_of_size(&items, size))
 }
 
-/// Leaves out recent messages until those that are left fit, and gives their size. Every item shows its newest one
-/// before any shows more.
+/// Drops recent messages until the rest fit, and returns their size. Every item gets its newest
+/// message before any gets more.
 fn shorten(items: &mut [ItemJson<'_>], size_max: usize) -> usize {
     let whole: Vec<Shown<'_>> = items
         .iter_mut()
@@ -110,7 +110,7 @@ fn shorten(items: &mut [ItemJson<'_>], size_max: usize) -> usize {
     size
 }
 
-/// What a channel has for a user, put together with the user's row.
+/// Combines a channel's summary with the user's conversation row.
 fn item<'a>(
     uid: &str,
     View { channel, row, .. }: &'a View,
@@ -120,7 +120,7 @@ fn item<'a>(
     let newest = summary.recents.first();
     let (last, read) = last_and_read(uid, *row, summary);
     let timestamp = place.map_or(0, |(timestamp, _)| timestamp);
-    // Without a message it is the time of the row, in nanoseconds like the other.
+    // Without a message, use the row's update time, also in nanoseconds.
     let version = match place {
         Some(_) => timestamp.saturating_mul(1_000_000_000),
         None => row.updated_ms.saturating_mul(1_000_000),
@@ -180,13 +180,13 @@ pub(crate) async fn sync(api: &Api, call: &Call) -> ApiResult {
     Ok(list(items.collect()))
 }
 
-/// Whether a channel stands in the user's list. Conversations with the system account do by a setting.
+/// Whether a channel appears in the user's list. For the system account, this depends on a setting.
 fn is_listed(api: &Api, uid: &str, channel: &ChannelId) -> bool {
     let is_system = channel.kind == kind::PERSON && shown_to(uid, channel) == SYSTEM_UID;
     !is_system || api.settings.system_conversations_on
 }
 
-/// A conversation of a user, and what is wanted of it.
+/// A user's conversation and the range to fetch from it.
 struct View {
     channel: ChannelId,
     row: Conversation,
@@ -201,16 +201,16 @@ impl View {
     }
 }
 
-/// Where a conversation stands in the list, the highest first: the time of its newest message, and
-/// within a second its id, which begins with the time in milliseconds.
+/// Orders conversations, highest first: the newest message's timestamp, then its ID, which starts
+/// with the time in milliseconds.
 type Place = (i64, i64);
 
 fn place(summary: &Summary) -> Option<Place> {
     summary.recents.first().map(|newest| (newest.timestamp, newest.id))
 }
 
-/// What conversations show, and their places. The newest message of one may have no room in the answer: its place is
-/// asked for.
+/// Fetches summaries and sort keys. If a newest message did not fit in the reply, the keys are
+/// fetched separately.
 async fn look(
     api: &Api,
     uid: &Name,
@@ -231,7 +231,7 @@ async fn look(
     Ok(found.into_iter().zip(places).collect())
 }
 
-/// The places of conversations; `None`: there is nothing to show.
+/// Fetches sort keys; `None` for a conversation without visible messages.
 async fn places(
     api: &Api,
     uid: &Name,
@@ -243,10 +243,10 @@ async fn places(
     Ok(summaries.iter().map(place).collect())
 }
 
-/// The newest of them, newest first.
+/// The newest `count_max` conversations, newest first.
 fn newest(mut placed: Vec<(Place, View)>, count_max: usize) -> Vec<View> {
     let key = |(place, _): &(Place, View)| Reverse(*place);
-    // Those that are cut off need no order.
+    // Avoid sorting the discarded ones.
     if placed.len() > count_max {
         placed.select_nth_unstable_by_key(count_max, key);
         placed.truncate(count_max);
@@ -255,7 +255,7 @@ fn newest(mut placed: Vec<(Place, View)>, count_max: usize) -> Vec<View> {
     placed.into_iter().map(|(_, view)| view).collect()
 }
 
-/// A uid that isn't blank and not too long.
+/// Rejects a blank or oversized uid.
 fn known_uid(api: &Api, uid: String) -> Result<Name, Refusal> {
     if is_blank(&uid) {
         return Err(Refusal::Rule("uid cannot be empty"));
@@ -264,7 +264,7 @@ fn known_uid(api: &Api, uid: String) -> Result<Name, Refusal> {
     Ok(uid.into())
 }
 
-/// The conversations that the user sees, without those of command channels.
+/// The user's visible conversations, excluding command channels.
 async fn rows(api: &Api, uid: &Name) -> Result<Vec<View>, Refusal> {
     let request = Request::Conversations { uid: uid.clone() };
     let reply = api.node.ask(Target::Id(uid.clone()), request).await;
@@ -277,7 +277,7 @@ async fn rows(api: &Api, uid: &Name) -> Result<Vec<View>, Refusal> {
     Ok(seen.map(|(channel, row)| View { channel, row, after: 0 }).collect())
 }
 
-/// Cuts a page out of the rows, if one is asked for.
+/// Keeps only the requested page, if any.
 fn page<T>(rows: &mut Vec<T>, page: i64, page_size: i64) {
     if page < 1 {
         return;
@@ -289,8 +289,9 @@ fn page<T>(rows: &mut Vec<T>, page: i64, page_size: i64) {
     rows.truncate(count);
 }
 
-/// What the client has, by stored channel: `id:type:seq` joined by `|`, persons by the peer.
-/// Entries that aren't three parts are skipped; of repeated ones the last counts.
+/// Parses the client's last seqs, keyed by stored channel ID. The format is `id:type:seq` joined by
+/// `|`, with person channels named by the peer. Entries without three parts are skipped; the last
+/// duplicate wins.
 fn last_seqs(uid: &str, text: &str) -> BTreeMap<ChannelId, u64> {
     text.split('|')
         .filter_map(|entry| {
@@ -316,7 +317,8 @@ struct ChannelJson<'a> {
     channel_type: u8,
 }
 
-/// POST /conversation/channels: the stored ids of the user's conversations, deleted ones too.
+/// POST /conversation/channels: the stored channel IDs of the user's conversations, including
+/// deleted ones.
 pub(crate) async fn channels(api: &Api, call: &Call) -> ApiResult {
     let body: UidBody = call.read()?;
     let uid = known_uid(api, body.uid)?;
@@ -324,7 +326,7 @@ pub(crate) async fn channels(api: &Api, call: &Call) -> ApiResult {
     let count_max = api.settings.conversation_count_max;
     if views.len() > count_max {
         let places = places(api, &uid, &views, api.until_ms()).await?;
-        // Without a message it is the time when the row was made.
+        // Without a message, use the row's creation time.
         let place = |(view, place): (View, Option<Place>)| {
             (place.unwrap_or((view.row.created_ms.div_euclid(1000), 0)), view)
         };
@@ -352,8 +354,8 @@ body! {
     ByChannelsBody { uid: String, channels: Vec<ChannelBody>, msg_count: i64, }
 }
 
-/// POST /conversation/syncByChannels: an item per channel of the body, in its order, whether there
-/// is a conversation or not. What was deleted is shown.
+/// POST /conversation/syncByChannels: one item per requested channel, in request order, even
+/// without a conversation. Includes deleted messages.
 pub(crate) async fn sync_by_channels(api: &Api, call: &Call) -> ApiResult {
     let body: ByChannelsBody = call.read()?;
     let uid = known_uid(api, body.uid)?;
@@ -382,7 +384,7 @@ pub(crate) async fn sync_by_channels(api: &Api, call: &Call) -> ApiResult {
         .iter()
         .map(|channel| read_channel(&uid, &channel.channel_id, channel.channel_type))
         .collect();
-    // A channel named twice is asked for once.
+    // Fetch duplicate channels only once.
     let once: BTreeSet<&ChannelId> = wanted.iter().collect();
     let view = |channel: &ChannelId| {
         let row = rows.get(channel).copied().unwrap_or_default();
@@ -400,7 +402,7 @@ pub(crate) async fn sync_by_channels(api: &Api, call: &Call) -> ApiResult {
     Ok(list(items.collect()))
 }
 
-/// The reader of `last_msg_seqs`, for the fuzz target.
+/// Fuzzes the `last_msg_seqs` parser.
 pub(crate) fn fuzz_last_seqs(text: &str) {
     let _ = last_seqs("u", text);
 }

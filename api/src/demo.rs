@@ -1,5 +1,5 @@
-//! The chat demo of port 5172: a page of `api/web`, and the ways to it. The page speaks with the HTTP API and with
-//! the client ports like any other client.
+//! Serves the chat demo from `api/web` on port 5172. It uses the HTTP API and client ports like any
+//! other client.
 
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, StatusCode,
@@ -13,10 +13,10 @@ use crate::{
     static_file::{StaticFile, static_file},
 };
 
-/// Where the page is.
 const PLACE: &str = "/chatdemo/";
 
-/// Built by `npm run build` in `api/web` and committed, so that nobody needs Node to build a node.
+/// Built by `npm run build` in `api/web` and committed, so that building the server does not
+/// require Node.js.
 const PAGE: StaticFile = static_file!("demo", "index.html", "text/html; charset=utf-8");
 const FILES: [StaticFile; 5] = [
     PAGE,
@@ -26,7 +26,7 @@ const FILES: [StaticFile; 5] = [
     static_file!("demo", "licences.txt", "text/plain; charset=utf-8"),
 ];
 
-/// Answers a request on the demo port. `addresses`: where clients find this node.
+/// Handles a request on the demo port. `addresses` are this node's advertised addresses.
 pub(crate) fn answer(request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
     let mut response = match request.method {
         Method::OPTIONS => HttpResponse::empty(StatusCode::NO_CONTENT),
@@ -45,7 +45,7 @@ fn page(request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
         "/" => with_api("/chatdemo", request, addresses),
         "/login" => with_api(PLACE, request, addresses),
         "/chatdemo" => {
-            // Relative, because a gateway in front has another name.
+            // Relative, because a reverse proxy has a different host name.
             let query = &request.query;
             let mark = if query.is_empty() { "" } else { "?" };
             let place = format!("{PLACE}{mark}{query}");
@@ -58,13 +58,13 @@ fn page(request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
     }
 }
 
-/// A redirect that names the API.
+/// A redirect that adds the API URL to the query.
 fn with_api(place: &str, request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
     let api = with_host(&addresses.api_url, &request.headers);
     HttpResponse::redirect(StatusCode::FOUND, &format!("{place}?apiurl={api}"))
 }
 
-/// A file of the page; whatever else is asked for is the page itself.
+/// Serves a static file, falling back to the index page.
 fn file(name: &str, request: &HttpRequest, addresses: &Addresses) -> HttpResponse {
     let file = FILES.iter().find(|file| file.name == name).unwrap_or(&PAGE);
     let mut response = file.answer(request);
@@ -77,8 +77,8 @@ fn file(name: &str, request: &HttpRequest, addresses: &Addresses) -> HttpRespons
     response
 }
 
-/// Lets the page reach its own files, the API that its address names (this node's without), and
-/// WebSockets there or where /route of this node leads; nothing else.
+/// The Content Security Policy. It allows only the page's own files, the API in its URL (this
+/// node's by default), and WebSockets on that host or at this node's /route addresses.
 fn policy(query: &Query, headers: &HeaderMap, addresses: &Addresses) -> HeaderValue {
     let given = query.text("apiurl");
     let api = if given.is_empty() { &addresses.api_url } else { given };
@@ -107,8 +107,8 @@ fn is_http(scheme: &str) -> bool {
     matches!(scheme, "http" | "https")
 }
 
-/// Scheme, host and `:port` of an address, if it is made of what such things are made of: it goes into a
-/// header, and a blank or a `;` there would begin something else.
+/// Splits a URL into scheme, host and `:port`. Rejects unexpected characters, because a space or
+/// `;` would inject into the header.
 fn origin(address: &str) -> Option<(&str, &str, &str)> {
     let (scheme, rest) = address.split_once("://")?;
     let authority = rest.split(['/', '?', '#']).next()?;
@@ -128,8 +128,7 @@ fn origin(address: &str) -> Option<(&str, &str, &str)> {
     is_good.then_some((scheme, host, port))
 }
 
-/// An address whose host is not known, because this machine has no address of its own: it is that
-/// under which the browser came.
+/// Fills in a missing host from the Host header, for machines without an address of their own.
 fn with_host(address: &str, headers: &HeaderMap) -> String {
     let Some((scheme, port)) = address.split_once("://:") else {
         return address.to_owned();

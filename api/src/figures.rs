@@ -1,89 +1,88 @@
-//! What a node knows of its part in the cluster without asking others: how its links are, and what
-//! its groups look like. For /metrics and /readyz.
+//! Link and Raft group statistics for /metrics and /readyz, collected without querying peers.
 
 use jindou_core::id::{NodeId, SlotId};
 
-/// A node's part in the cluster, gathered from all its shards.
+/// A node's cluster statistics, aggregated across its shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterFigures {
-    /// The other nodes that this one is to have links with, ascending.
+    /// The peers that this node should have links to, by ascending ID.
     pub peers: Vec<PeerFigures>,
     pub groups: GroupFigures,
 }
 
-/// The links of all shards to one node. Traffic is counted since the node is a peer, on links of
-/// either side; sizes in bytes.
+/// Statistics for all shards' links to one peer. Traffic covers inbound and outbound links since it
+/// became a peer. Sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerFigures {
     pub node: NodeId,
-    /// Where it is dialled, `host:port`.
+    /// The dial address, as `host:port`.
     pub address: String,
-    /// Whether every shard reaches it.
+    /// Whether every shard is connected to the peer.
     pub is_up: bool,
-    /// Whether a shard has reached it since this node began.
+    /// Whether any shard has connected to the peer since this node started.
     pub was_up: bool,
-    /// For how many ms the longest of its links have been down.
+    /// The longest current downtime of its links.
     pub down_ms: Option<u64>,
-    /// Why links are down, in words.
+    /// The reason that links are down.
     pub trouble: Option<String>,
-    /// Why it refuses this node, if it does.
+    /// The peer's reason for rejecting this node, if any.
     pub refusal: Option<String>,
-    /// The slowest shard's newest round trip, in microseconds; none while no link is up.
+    /// The latest round-trip time of the slowest shard; `None` while no link is up.
     pub rtt_us: Option<u64>,
-    /// Bytes that came.
+    /// Bytes received.
     pub bytes_in: u64,
-    /// Bytes that left.
+    /// Bytes sent.
     pub bytes_out: u64,
-    /// Frames that came.
+    /// Frames received.
     pub frames_in: u64,
-    /// Frames that were queued.
+    /// Frames queued for sending.
     pub frames_out: u64,
-    /// Gauge: bytes that wait to leave.
+    /// Gauge: bytes queued for sending.
     pub queue_size: u64,
-    /// Gauge: requests that wait for their responses.
+    /// Gauge: requests in flight.
     pub requests: u64,
-    /// Times that a shard's links failed.
+    /// The number of times a shard's links failed.
     pub resets: u64,
-    /// Of the groups led here: how many entries its replica furthest behind lacks. None if it has
-    /// no replica of them.
+    /// The peer's largest lag in entries, across groups led by this node. `None` if it replicates
+    /// none of them.
     pub lag: Option<u64>,
 }
 
-/// The groups of a node, group 0 included.
+/// Statistics of a node's Raft groups, including the metadata group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupFigures {
-    /// Replicas held here.
+    /// Local replicas.
     pub held: u64,
-    /// Groups that are led and served here.
+    /// Groups that this node leads and serves.
     pub leading: u64,
     /// Groups without a reachable leader that has a quorum and makes progress.
     pub leaderless: u64,
-    /// Replicas here that may not vote yet, because they began with nothing.
+    /// Local replicas that started empty and may not vote yet.
     pub non_voting: u64,
-    /// Replicas here that have stopped by themselves.
+    /// Local replicas that have stopped after an error.
     pub failed: u64,
-    /// How many voters each group is to have.
+    /// The target number of voters per group.
     pub voters_wanted: u64,
-    /// Where others reach this node; may be empty.
+    /// This node's peer address; may be empty.
     pub address: String,
-    /// Slots held here, as callers count them.
+    /// Slots with a local replica.
     pub slots_held: u64,
-    /// Slots that are led and served here, as callers count them.
+    /// Slots that this node leads and serves.
     pub slots_leading: u64,
-    /// Slots led here whose members are being changed, as callers count them.
+    /// Locally led slots with a membership change in progress.
     pub moving: u64,
-    /// Nodes without which a group led here has no majority, ascending.
+    /// Nodes without which a locally led group loses quorum, ascending.
     pub needed: Vec<NodeId>,
-    /// Nodes that are the only voters of a group led here, ascending.
+    /// Nodes that are the only voter of a locally led group, ascending.
     pub alone: Vec<NodeId>,
-    /// Groups led here with fewer live voters than that, ascending.
+    /// Locally led groups with fewer live voters than the target, ascending.
     pub short: Vec<SlotId>,
-    /// Of the groups led here: entries that the follower furthest behind lacks.
+    /// The largest follower lag in entries, across locally led groups.
     pub lag_max: u64,
-    /// Entries that are committed and not yet applied here, in the group with most of them.
+    /// The largest number of committed but unapplied entries in any local replica.
     pub apply_lag_max: u64,
-    /// Times that another node was seen to lead a group than before, since the start.
+    /// Leader changes observed since startup.
     pub leader_changes: u64,
-    /// Times that a replica here stood for election because it heard of no leader, since the start.
+    /// Elections started by local replicas after an election timeout, since startup.
     pub elections: u64,
 }

@@ -1,5 +1,6 @@
-//! One flag of a channel, or of a user: POST /manager/channel/ban and its like
-//! (docs/http-api.md#acts-of-operators). The routes for back ends overwrite all flags.
+//! Bans, mutes and disbanding: POST /manager/channel/ban and related routes
+//! (docs/http-api.md#acts-of-operators). Each sets one flag, whereas the backend routes overwrite
+//! all flags.
 
 use jindou_core::{
     channel_info::{ChannelInfo, Flag, kind},
@@ -17,14 +18,14 @@ use crate::{
 };
 
 body! {
-    /// POST /manager/user/ban and its like.
+    /// POST /manager/user/ban and related routes.
     UserBody { uid: String, }
 }
 
 /// A flag and its new value.
 pub(crate) type Change = (Flag, bool);
 
-/// The flags of a channel; a user's are those of its personal channel.
+/// Reads a channel's flags. A user's flags are stored on their personal channel.
 pub(crate) async fn read(api: &Api, channel: ChannelId) -> Result<ChannelInfo, Refusal> {
     let target = Target::Id(channel.id.clone());
     let reply = api.node.ask(target, Request::ReadInfo { channel }).await;
@@ -32,7 +33,6 @@ pub(crate) async fn read(api: &Api, channel: ChannelId) -> Result<ChannelInfo, R
     Ok(info.unwrap_or_default())
 }
 
-/// Changes a flag of a channel.
 pub(crate) async fn of_channel(api: &Api, call: &Call, change: Change) -> ApiResult {
     let DeleteBody { channel_id, channel_type } = call.read()?;
     if is_blank(&channel_id) || channel_type == 0 {
@@ -45,7 +45,6 @@ pub(crate) async fn of_channel(api: &Api, call: &Call, change: Change) -> ApiRes
     write(api, call, ChannelId::new(channel_id, channel_type), change).await
 }
 
-/// Changes a flag of a user.
 pub(crate) async fn of_user(api: &Api, call: &Call, change: Change) -> ApiResult {
     let UserBody { uid } = call.read()?;
     if is_blank(&uid) {

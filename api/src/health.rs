@@ -1,4 +1,4 @@
-//! Whether this node serves: /health, /healthz, /readyz (docs/health.md).
+//! Health checks: /health, /healthz and /readyz (docs/health.md).
 
 use http::StatusCode;
 use jindou_core::{
@@ -16,7 +16,7 @@ use crate::{
     response::{ApiResult, value},
 };
 
-/// Slots that a check names; of more it tells the number.
+/// The number of Raft groups that a check lists; the rest are only counted.
 const SLOTS_NAMED_MAX: usize = 8;
 
 #[derive(Serialize)]
@@ -45,7 +45,7 @@ struct Line {
     detail: String,
 }
 
-/// GET /health: 200, or 500 with what this node itself can't do.
+/// GET /health: 200, or 500 with this node's own error.
 pub(crate) fn health(api: &Api) -> ApiResult {
     let health = api.node.health();
     let Some(fault) = health.fault else {
@@ -59,7 +59,7 @@ pub(crate) fn health(api: &Api) -> ApiResult {
     Ok(HttpResponse::json(StatusCode::INTERNAL_SERVER_ERROR, body))
 }
 
-/// GET /healthz: the process answers.
+/// GET /healthz: the liveness check.
 pub(crate) fn alive() -> ApiResult {
     Ok(value(&Good { status: "ok" }))
 }
@@ -87,7 +87,7 @@ pub(crate) async fn ready(api: &Api) -> ApiResult {
     Ok(HttpResponse::json(status, to_json(&body)))
 }
 
-/// Whether every other node is reached, by each shard; else which are not, and why.
+/// Checks that every shard reaches every peer, and lists unreachable peers with the reason.
 fn peers(peers: &[PeerFigures]) -> Check {
     let away: Vec<String> = peers.iter().filter(|peer| !peer.is_up).map(not_reached).collect();
     let (reached, all) = (peers.len() - away.len(), peers.len());
@@ -109,8 +109,8 @@ fn not_reached(peer: &PeerFigures) -> String {
     format!("node {} at {address} is not reached{since}{why}", node.0)
 }
 
-/// Whether each group that is led here has the voters that it is to have, alive, and whether the
-/// replicas here are of use to the leaders of theirs.
+/// Checks that each locally led group has its target number of live voters, and that local replicas
+/// are running and may vote.
 fn replicas(figures: &ClusterFigures, slots: Slots) -> Check {
     let GroupFigures { leading, voters_wanted, short, non_voting, failed, lag_max, .. } =
         &figures.groups;
@@ -141,7 +141,7 @@ fn replicas(figures: &ClusterFigures, slots: Slots) -> Check {
     Check { name: "replicas", ok, detail: texts.join("; ") }
 }
 
-/// The first groups by the numbers of their slots, and how many more there are.
+/// Lists the first groups by slot number, followed by a count of the rest.
 fn named(groups: &[SlotId], slots: Slots) -> String {
     let name = |slot: &SlotId| match *slot {
         CLUSTER_SLOT => "group 0".to_owned(),

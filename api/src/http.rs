@@ -1,5 +1,5 @@
-//! A request and its answer as plain data: whoever speaks HTTP fills and empties these. `jindou_net` has a pair of
-//! its own, because neither crate knows the other.
+//! HTTP requests and responses as plain data, independent of the server. `jindou_net` has its own
+//! types, because neither crate depends on the other.
 
 use std::net::SocketAddr;
 
@@ -9,22 +9,22 @@ use http::{
     header::{CONTENT_TYPE, LOCATION},
 };
 
-/// One HTTP request, its body read completely. The HTTP layer bounds the sizes of head and body.
+/// An HTTP request with its complete body. The HTTP layer limits header and body sizes.
 #[derive(Clone, Debug)]
 pub struct HttpRequest {
     pub method: Method,
     /// The path as on the request line, still percent-encoded, without the query.
     pub path: String,
-    /// What follows the `?`, still encoded; empty when there is none.
+    /// The query string after `?`, still encoded; empty if absent.
     pub query: String,
     pub headers: HeaderMap,
     /// The body; empty when there is none.
     pub body: Bytes,
-    /// The other end of the connection.
+    /// The remote address of the connection.
     pub peer: SocketAddr,
 }
 
-/// One HTTP response. `content-length` and the connection headers are the HTTP layer's.
+/// An HTTP response. The HTTP layer adds `content-length` and connection headers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpResponse {
     pub status: StatusCode,
@@ -32,23 +32,23 @@ pub struct HttpResponse {
     pub body: Bytes,
 }
 
-/// What v2 writes for JSON (docs/http-api.md#answers).
+/// v2's JSON content type (docs/http-api.md#answers).
 const JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 
 impl HttpResponse {
-    /// An answer without a body.
+    /// A response without a body.
     pub fn empty(status: StatusCode) -> Self {
         Self { status, headers: HeaderMap::new(), body: Bytes::new() }
     }
 
-    /// An answer with a JSON body.
+    /// A JSON response.
     pub(crate) fn json(status: StatusCode, body: Bytes) -> Self {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, JSON);
         Self { status, headers, body }
     }
 
-    /// An answer with a text of a content type.
+    /// A response with the given content type.
     pub(crate) fn text(
         status: StatusCode,
         content_type: HeaderValue,
@@ -59,7 +59,7 @@ impl HttpResponse {
         Self { status, headers, body: body.into() }
     }
 
-    /// What v2 answers to unknown paths and wrong methods (docs/http-api.md#paths).
+    /// v2's response to unknown paths and wrong methods (docs/http-api.md#paths).
     pub(crate) fn not_found() -> Self {
         Self::text(
             StatusCode::NOT_FOUND,

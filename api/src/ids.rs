@@ -1,4 +1,4 @@
-//! Ids as requests give them, and the ids that channels are stored under (docs/http-api.md#ids).
+//! Validation of IDs in requests, and their mapping to stored channel IDs (docs/http-api.md#ids).
 
 use jindou_core::{
     channel_info::kind,
@@ -10,32 +10,34 @@ use jindou_core::{
 
 use crate::{response::Refusal, settings::ApiSettings};
 
-/// Whether nothing but blanks is there.
+/// Whether the ID is empty or only whitespace.
 pub(crate) fn is_blank(id: &str) -> bool {
     id.trim().is_empty()
 }
 
-/// The uids of a list without the blank ones, which must never reach a log (docs/http-api.md#channels).
+/// Drops blank uids, which must never reach a Raft log (docs/http-api.md#channels).
 pub(crate) fn without_blanks(uids: &[String]) -> Vec<Name> {
     uids.iter().filter(|uid| !is_blank(uid)).map(|uid| Name::from(uid.as_str())).collect()
 }
 
-/// The longest string of the binary protocol, in bytes: tokens and client numbers must fit one.
+/// The longest string in the binary protocol, in bytes. Applies to tokens and client message
+/// numbers.
 const TEXT_SIZE_MAX: usize = 32_767;
 
-/// Refuses a text that no frame can carry.
+/// Rejects a string that does not fit in a frame.
 pub(crate) fn check_text(what: &'static str, text: &str) -> Result<(), Refusal> {
     check_size(what, text, TEXT_SIZE_MAX)
 }
 
-/// Refuses an id that holds a character which joins ids, with v2's `text`; which one it is stands beside it.
+/// Rejects an ID that contains a reserved separator, with v2's error `text`. The cause names the
+/// character.
 pub(crate) fn check_chars(what: &'static str, id: &str, text: &'static str) -> Result<(), Refusal> {
     let joining = id.chars().find(|character| has_special_char(character.encode_utf8(&mut [0; 4])));
     let Some(character) = joining else { return Ok(()) };
     Err(Refusal::Vague { text, cause: format!("{what} holds {character:?}, which joins ids") })
 }
 
-/// Refuses a text that is longer than its bound, in bytes.
+/// Rejects a string longer than `max` bytes.
 pub(crate) fn check_size(what: &'static str, text: &str, max: usize) -> Result<(), Refusal> {
     if text.len() > max {
         return Err(Refusal::TooLong { what, max });
@@ -44,32 +46,33 @@ pub(crate) fn check_size(what: &'static str, text: &str, max: usize) -> Result<(
 }
 
 impl ApiSettings {
-    /// Refuses a uid that is longer than the bound.
+    /// Rejects an oversized uid.
     pub(crate) fn check_uid(&self, what: &'static str, uid: &str) -> Result<(), Refusal> {
         check_size(what, uid, self.uid_size_max)
     }
 
-    /// Refuses a list of more uids than one request may name.
+    /// Rejects a list that exceeds the per-request uid limit.
     pub(crate) fn check_count(&self, what: &'static str, count: usize) -> Result<(), Refusal> {
         let max = self.uids_per_request_max;
         if count > max { Err(Refusal::TooMany { what, max }) } else { Ok(()) }
     }
 
-    /// Refuses a list that is over its bound, or holds a uid that is.
+    /// Rejects a list that is too long or contains an oversized uid.
     pub(crate) fn check_uids(&self, what: &'static str, uids: &[String]) -> Result<(), Refusal> {
         self.check_count(what, uids.len())?;
         uids.iter().try_for_each(|uid| self.check_uid(what, uid))
     }
 
-    /// Refuses a channel id as given that is longer than the bound: a person's is a uid.
+    /// Rejects an oversized channel ID. Requests name person channels by uid, so the uid limit
+    /// applies to those.
     pub(crate) fn check_channel(&self, id: &str, channel_kind: u8) -> Result<(), Refusal> {
         let max = if channel_kind == kind::PERSON { self.uid_size_max } else { self.id_size_max };
         check_size("channel_id", id, max)
     }
 }
 
-/// The stored channel that a user reads under `id`: a person by the peer's uid, everything else as
-/// given (agents by `user@agent`).
+/// The stored channel that a user reads as `id`. Person channels are named by the peer's uid, all
+/// others by stored ID (`user@agent` for agents).
 pub(crate) fn read_channel(uid: &str, id: &str, channel_kind: u8) -> ChannelId {
     if channel_kind == kind::PERSON {
         ChannelId::new(person_channel(uid, id), channel_kind)
@@ -91,13 +94,13 @@ pub(crate) fn send_channel(from: &str, id: &str, channel_kind: u8, is_command: b
     ChannelId::new(stored, channel_kind)
 }
 
-/// The channel of a stored command to a list of uids (docs/http-api.md#send).
+/// The channel that stores a command message sent to a list of uids (docs/http-api.md#send).
 pub(crate) fn list_channel(uids: &[String]) -> ChannelId {
     let hash = fnv1a_64(uids.join(",").as_bytes());
     ChannelId::new(format!("{hash}{COMMAND_SUFFIX}"), kind::TEMP)
 }
 
-/// How `uid` names a stored channel: a person channel by the peer, everything else as stored.
+/// The channel ID that `uid` sees: the peer's uid for a person channel, otherwise the stored ID.
 pub(crate) fn shown_to<'a>(uid: &str, channel: &'a ChannelId) -> &'a str {
     let id = &channel.id;
     if channel.kind != kind::PERSON {

@@ -1,17 +1,16 @@
-//! The HTTP API: what business back ends, operators and Prometheus ask of a node.
+//! The HTTP API for application backends, operators and Prometheus.
 //!
-//! This crate owns the routes, the JSON that goes in and out, and the composition of requests that
-//! concern several slots. It will never know a socket, a runtime, a store or another node: an HTTP
-//! request comes in as data ([`HttpRequest`]), the shard is asked through [`Node`], and the answer
-//! leaves as data ([`HttpResponse`]).
+//! This crate owns the routes, their JSON, and the fan-out of requests that span several Raft
+//! groups. It has no access to sockets, runtimes, storage or peers: it takes an [`HttpRequest`],
+//! queries the shard through [`Node`], and returns an [`HttpResponse`].
 //!
 //! ```text
-//!   HttpRequest ─► caller ─► route ─► body ─► Request(s) ─► Node::ask ─► Reply ─► HttpResponse
-//!                  manager/  routes/  json/    a file per resource                 response.rs
+//! HttpRequest ─► caller ─► route ─► body ─► Node::request ─► Reply ─► HttpResponse
+//!                auth/     routes/  json/   backend/, manager/        protocol/
 //! ```
 //!
-//! A change is answered after its entry is committed and applied (G1, G7); a time-out is answered
-//! as such, because the change may still take effect.
+//! A write is acknowledged after its entry is committed and applied (G1, G7). A timeout is reported
+//! as such, because the write may still take effect.
 
 mod admission;
 mod api;

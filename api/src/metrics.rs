@@ -1,9 +1,9 @@
-//! GET /metrics of the manager port: what Prometheus scrapes (docs/metrics.md). Shards keep
-//! plain counters; only here they become text.
+//! The Prometheus endpoint: GET /metrics on the manager port (docs/metrics.md). Shards keep plain
+//! counters, which are rendered only here.
 //!
-//! v2's names are kept where the value is known, so that its dashboards go on working, with the
-//! two labels that v2's exporter puts on each of them. Beside them stand ours, `jindou_*`, one
-//! series per shard; of the cluster, one per other node or one for all shards.
+//! Where the value is available, v2's metric names and its exporter's two labels are preserved for
+//! existing dashboards. `jindou_*` metrics have one series per shard; cluster metrics have one per
+//! peer or per node.
 
 mod cluster;
 mod disk_space;
@@ -31,10 +31,10 @@ use crate::{
 /// A RECVACK of a binary client has this many bytes.
 pub(crate) const RECVACK_SIZE: u64 = 14;
 
-/// The text format that v2 answers with.
+/// v2's content type for metrics.
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 
-/// Whether a value only grows.
+/// The Prometheus metric type.
 #[derive(Clone, Copy)]
 enum Kind {
     Counter,
@@ -43,7 +43,7 @@ enum Kind {
 
 use Kind::{Counter, Gauge};
 
-/// v2's names of application, system, cluster and database, with their values as sums over shards.
+/// v2's application, system, cluster and database metrics, summed over shards.
 type OfShards = fn(&Vars) -> u64;
 
 const V2: &[(&str, Kind, OfShards, &str)] = &[
@@ -101,7 +101,7 @@ const V2: &[(&str, Kind, OfShards, &str)] = &[
     ("db_message_append_batch_count_total", Counter, |v| v.proposals, "Raft entries proposed."),
 ];
 
-/// Our names: one series per shard.
+/// Jindou's own metrics, one series per shard.
 const OURS: &[(&str, Kind, OfShards, &str)] = &[
     ("jindou_connections", Gauge, |v| v.connections, "Open client connections."),
     ("jindou_sessions", Gauge, |v| v.sessions, "Client connections that are logged in."),
@@ -173,7 +173,7 @@ const OURS: &[(&str, Kind, OfShards, &str)] = &[
 
 type OfIo = fn(&Io) -> u64;
 
-/// Our names of what the net crate counts: one series per shard.
+/// Network I/O metrics, one series per shard.
 const IO: &[(&str, Kind, OfIo, &str)] = &[
     ("jindou_accepted_total", Counter, |io| io.accepted, "Client connections accepted."),
     ("jindou_refused_total", Counter, |io| io.refused, "Connections refused: too many are open."),
@@ -220,8 +220,7 @@ const IO: &[(&str, Kind, OfIo, &str)] = &[
     ),
 ];
 
-/// v2's names of traffic between nodes, with their values as sums over shards. The traffic of its
-/// channels is Raft's here, as there.
+/// v2's peer traffic metrics, summed over shards. As in v2, channel traffic means Raft traffic.
 const V2_LINKS: &[(&str, OfIo, &str)] = &[
     ("system_intranet_incoming_bytes_total", |io| io.link_bytes_in, "Bytes from other nodes."),
     ("system_intranet_outgoing_bytes_total", |io| io.link_bytes_out, "Bytes to other nodes."),
@@ -239,8 +238,8 @@ const V2_LINKS: &[(&str, OfIo, &str)] = &[
     ("cluster_msg_sync_outgoing_count_total", |io| io.raft_frames_out, "Raft's frames."),
 ];
 
-/// v2's names of what is not counted apart here: SENDs that one node passes on to another, which v2 leaves
-/// at zero too, and pings between nodes; and of Go's garbage collector.
+/// v2's metrics that are not tracked here: forwarded SENDs (also zero in v2), peer pings and Go's
+/// garbage collector.
 const ALWAYS_ZERO: &[&str] = &[
     "cluster_msg_ping_incoming_bytes_total",
     "cluster_msg_ping_incoming_count_total",
@@ -257,7 +256,7 @@ const ALWAYS_ZERO: &[&str] = &[
 pub(crate) async fn metrics(api: &Api) -> HttpResponse {
     let shards = match varz::of_shards(api).await {
         Ok(shards) => shards,
-        // No half-true figures: the scrape fails and the gap is seen.
+        // Fail the scrape rather than report partial data, so that the gap is visible.
         Err(refusal) => {
             let text = refusal.to_string();
             return HttpResponse::text(StatusCode::SERVICE_UNAVAILABLE, TEXT, text);
@@ -393,7 +392,7 @@ fn render(
     Ok(text)
 }
 
-/// Names that exporters of every language share, and two of Go's that dashboards of v2 show.
+/// Standard process metrics, and the Go runtime metrics that v2's dashboards use.
 fn of_process(page: &Page, process: &Process) -> prometheus::Result<()> {
     let own = |name: &str, help: &str| Opts::new(name, help);
     let started = process.started_ms.max(0) / 1000;
@@ -429,7 +428,7 @@ fn v2(name: &str, help: &str) -> Opts {
         .const_label("otel_scope_version", "")
 }
 
-/// Series gathered for one scrape.
+/// The series of one scrape.
 struct Page {
     registry: Registry,
 }

@@ -1,6 +1,5 @@
-//! /migrate/*: what `jindou import` writes here of what another server has (docs/import.md), and
-//! GET /migrate/result, which is v2's (docs/http-api.md#import). Writing is for managers with the right
-//! `import`.
+//! The /migrate routes through which `jindou import` writes another server's data (docs/import.md),
+//! and v2's GET /migrate/result (docs/http-api.md#import). Writes require the `import` permission.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +22,7 @@ use crate::{
     response::{ApiResult, Refusal, ok, value},
 };
 
-/// How many pieces of one request are under way at once.
+/// The number of a request's items in flight at once.
 const PIECES_AT_ONCE: usize = 64;
 
 /// The highest seq that a conversation may name.
@@ -38,7 +37,7 @@ struct ResultJson {
 }
 
 body! {
-    /// A message that has its place already, in the form in which histories show it.
+    /// A message with its ID and seq already assigned, in the history format.
     PlacedBody {
         header: HeaderBody,
         setting: u8,
@@ -54,12 +53,12 @@ body! {
 }
 
 body! {
-    /// POST /migrate/messages. The channel by its stored id.
+    /// POST /migrate/messages. Takes the stored channel ID.
     ImportMessagesBody { channel_id: String, channel_type: u8, messages: Vec<PlacedBody>, }
 }
 
 body! {
-    /// A conversation, the channel by its stored id. Times are Unix seconds.
+    /// A conversation, with the stored channel ID. Times are Unix seconds.
     ConversationRowBody {
         uid: String,
         channel_id: String,
@@ -96,7 +95,8 @@ body! {
     ImportListBody { channel_id: String, channel_type: u8, list: String, uids: Vec<String>, }
 }
 
-/// GET /migrate/result: nothing is imported from a v1 server: v2 says `running` then too.
+/// GET /migrate/result: importing from v1 is not supported. v2 also reports `running` when it
+/// imports nothing.
 pub(crate) fn result() -> ApiResult {
     Ok(value(&ResultJson { status: "running", step: "message", last_err: None, try_count: 0 }))
 }
@@ -113,7 +113,7 @@ fn channel_of(api: &Api, id: &str, kind: u8) -> Result<ChannelId, Refusal> {
     if is_blank(id) {
         return Err(Refusal::Rule("channel_id不能为空！"));
     }
-    // A person channel's stored id holds two uids.
+    // A person channel's stored ID contains two uids.
     api.settings.check_channel(id, if id.contains('@') { 0 } else { kind })?;
     Ok(ChannelId::new(id, kind))
 }
@@ -128,8 +128,7 @@ async fn write(api: &Api, piece: Import) -> Result<Reply, Refusal> {
     }
 }
 
-/// Writes pieces, some at once; the first that fails is told. Writing again what was written
-/// changes nothing.
+/// Writes items concurrently and returns the first error. Writes are idempotent.
 async fn write_all(api: &Api, pieces: Vec<Import>) -> ApiResult {
     let mut pieces = pieces.into_iter();
     loop {
@@ -143,7 +142,7 @@ async fn write_all(api: &Api, pieces: Vec<Import>) -> ApiResult {
     }
 }
 
-/// POST /migrate/messages → the last seq that the channel has then.
+/// POST /migrate/messages: returns the channel's resulting last seq.
 pub(crate) async fn messages(api: &Api, call: &Call) -> ApiResult {
     #[derive(Serialize)]
     struct LastJson {
@@ -167,7 +166,7 @@ fn placed(api: &Api, body: PlacedBody) -> Result<ImportedMessage, Refusal> {
     api.settings.check_uid("from_uid", &body.from_uid)?;
     check_text("client_msg_no", &body.client_msg_no)?;
     check_text("topic", &body.topic)?;
-    // Histories show messages of the system without a sender.
+    // History omits the sender of system messages.
     let from = if body.from_uid.is_empty() { SYSTEM_UID } else { &body.from_uid };
     Ok(ImportedMessage {
         seq: body.message_seq,
@@ -175,7 +174,7 @@ fn placed(api: &Api, body: PlacedBody) -> Result<ImportedMessage, Refusal> {
         timestamp: body.timestamp,
         from: from.into(),
         client_msg_no: body.client_msg_no.into(),
-        // What is stored is stored, whatever it said of itself.
+        // Imported messages are always persistent.
         flags: body.header.flags() & !flag::NO_PERSIST,
         setting: body.setting,
         expire: body.expire,
@@ -184,7 +183,7 @@ fn placed(api: &Api, body: PlacedBody) -> Result<ImportedMessage, Refusal> {
     })
 }
 
-/// Times are as v2 has them, in 32 bits.
+/// Timestamps must fit in 32 bits, as in v2.
 fn check_time(seconds: i64) -> Result<(), Refusal> {
     let fits = u32::try_from(seconds).is_ok();
     if fits { Ok(()) } else { Err(Refusal::Rule("a time is no Unix seconds")) }

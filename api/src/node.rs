@@ -1,4 +1,4 @@
-//! The seam to the node: what the API needs of the shard that accepted the HTTP connection.
+//! The API's interface to the shard that accepted the HTTP connection.
 
 use std::net::SocketAddr;
 
@@ -23,54 +23,54 @@ use crate::{
     secret::Secret,
 };
 
-/// A handle of the shard that serves an HTTP connection. Not `Send`: it lives and is used on that
-/// shard's thread. Implemented by the wiring in `src/`, in tests by a scripted one.
+/// A handle to the shard that serves an HTTP connection. Not `Send`: it stays on that shard's
+/// thread. Implemented in `src/`, and by a mock in tests. `String` errors are messages for the
+/// operator.
 pub trait Node {
-    /// Asks the shard, which passes the question on where it belongs. Always resolves: with
-    /// [`Reply::Failed`] when there was no answer in time.
+    /// Sends a request through the shard to its target. Always resolves, with [`Reply::Failed`] on
+    /// timeout.
     fn ask(&self, to: Target, request: Request) -> LocalBoxFuture<'_, Reply>;
-    /// The same, with an answer by `until_ms` of [`Now::mono_ms`]: for the later ones of several
-    /// questions that one call puts one after the other.
+    /// Like [`Self::request`], with a deadline in [`Now::mono_ms`], so that sequential requests can
+    /// share one.
     fn ask_by(&self, until_ms: u64, to: Target, request: Request) -> LocalBoxFuture<'_, Reply>;
-    /// Lets the shard have a turn. Whoever works long on one call pauses about every millisecond, so that
-    /// others are served meanwhile.
+    /// Yields to the shard. Long-running handlers call this about every millisecond, so that other
+    /// work proceeds.
     fn pause(&self) -> LocalBoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
-    /// The slots of the cluster, and the numbers by which callers know them.
+    /// The mapping of slots to Raft groups.
     fn slots(&self) -> Slots;
-    /// The slot of an id (a uid or a stored channel id).
+    /// The Raft group of a uid or stored channel ID.
     fn slot_of(&self, id: &str) -> SlotId {
         self.slots().of(id)
     }
     /// How many shards this node has.
     fn shards(&self) -> u16;
     fn now(&self) -> Now;
-    /// Fresh random bits, for client numbers that the back end left out.
+    /// Random bits, such as for generated client message numbers.
     fn random(&self) -> u128;
     /// Whether this node serves (docs/health.md).
     fn health(&self) -> Health;
-    /// Figures of the process, for /varz and /metrics.
+    /// Process statistics for /varz and /metrics.
     fn process(&self) -> Process;
-    /// What each shard counts about its sockets and rings, by shard, for /metrics.
+    /// Socket and ring statistics per shard, for /metrics.
     fn io(&self) -> Vec<Io>;
-    /// This node's links and groups, for /metrics and /readyz; asks no other node. An error is a
-    /// text for the operator: a shard does not answer.
+    /// Local link and Raft group statistics for /metrics and /readyz. Queries no peer. Fails if a
+    /// shard does not respond.
     fn figures(&self) -> LocalBoxFuture<'_, Result<ClusterFigures, String>>;
-    /// The cluster as this node can find out now: nodes that don't answer in time are marked
-    /// offline, what they lead is as the others know it. An error is a text for the operator:
-    /// this node knows nothing that it could show.
+    /// The current cluster view. Nodes that time out are marked offline, and their groups are
+    /// described by the other nodes. Fails if this node has no cluster information.
     fn cluster(&self) -> LocalBoxFuture<'_, Result<ClusterView, String>>;
-    /// What the replicas of one slot say, those that answered in time, in any order.
+    /// The replicas of a Raft group that responded in time, in any order.
     fn replicas(&self, slot: SlotId) -> LocalBoxFuture<'_, Result<Vec<ReplicaView>, String>>;
-    /// Changes the cluster. `Ok` when the change is committed; repeating one that is under way is
-    /// no error. An error is a text for the operator: why it is refused, or that it is not known
-    /// whether it took effect.
+    /// Returns `Ok` once the change is committed. Repeating a change in progress is not an error.
+    /// An error means that it was rejected or that its outcome is unknown.
     fn change_cluster(&self, change: ClusterChange) -> LocalBoxFuture<'_, Result<(), String>>;
 
-    /// Makes a cluster of this node alone: the majority is lost for ever. An error is for the operator.
+    /// Forces this node into a single-node cluster after permanent quorum loss.
     fn recover(&self) -> LocalBoxFuture<'_, Result<Recovery, String>>;
-    /// Compares the replicas of a slot at one log index. `None`: still in progress; call it again.
+    /// Compares a Raft group's replicas at one log index. `None` means still in progress; call
+    /// again.
     fn verify(&self, _slot: SlotId) -> LocalBoxFuture<'_, Result<Option<Verification>, String>> {
         async { Err("verification is not available for this request".to_owned()) }.boxed_local()
     }
@@ -80,28 +80,28 @@ pub trait Node {
     }
     /// A page of a replica's log, of any node.
     fn logs(&self, query: LogQuery) -> LocalBoxFuture<'_, Result<LogPage, String>>;
-    /// The key that signs log-ins of managers: drawn once by the cluster and the same at all its
-    /// nodes. An error is a text for the operator: no majority has answered yet.
+    /// The signing key for manager logins, generated once and shared by all nodes. Fails until a
+    /// quorum has responded.
     fn login_key(&self) -> LocalBoxFuture<'_, Result<Secret, String>>;
-    /// The manager token that the cluster has drawn; `None`: there is none, or this node has not heard of it yet.
+    /// The cluster-generated manager token; `None` if there is none or it has not reached this node
+    /// yet.
     fn manager_token(&self) -> Option<Secret> {
         None
     }
-    /// This node's copy of what group 0 keeps under keys that begin so; they begin with
-    /// [`jindou_core::entry::LOGOUT_PREFIX`]. Asks nobody.
+    /// Reads the local copy of the metadata values under `prefix`, which starts with
+    /// [`jindou_core::entry::LOGOUT_PREFIX`].
     fn logouts(&self, prefix: &str) -> Vec<Bytes>;
-    /// Whether a node of the release before may still belong to the cluster.
+    /// Whether a node on the previous release may still be a member.
     fn has_older_nodes(&self) -> bool;
-    /// What the other nodes answer to [`crate::Api::report`], or only one; each has an error of its own.
+    /// Calls [`crate::Api::handle_peer_query`] on all peers or on `only`, with one result per peer.
     fn reports(
         &self,
         only: Option<NodeId>,
         asked: String,
     ) -> LocalBoxFuture<'_, Vec<(NodeId, Result<String, String>)>>;
-    /// What the Prometheus of `trace.prometheusApiUrl` knows of all nodes; asked only if there is one. An
-    /// error is a text for the operator.
+    /// Queries the Prometheus server at `trace.prometheusApiUrl`. Called only if that is set.
     fn past(&self, query: PastQuery) -> LocalBoxFuture<'_, Result<Vec<Series>, String>>;
-    /// What a tester answers, whose address the settings allow; a body makes it a POST. An error is a text for the operator.
+    /// Sends an HTTP request to an allowed load tester: a POST if there is a body.
     fn ask_tester(
         &self,
         _url: String,
@@ -109,13 +109,13 @@ pub trait Node {
     ) -> LocalBoxFuture<'_, Result<String, String>> {
         async { Err("this node can't ask testers".to_owned()) }.boxed_local()
     }
-    /// The newest kinds of warnings and errors in this node's log, the newest first.
+    /// Recent distinct warnings and errors from this node's log, newest first.
     fn failures(&self) -> Vec<Warning>;
-    /// Something that an operator should know, for the log.
+    /// Logs a warning.
     fn warn(&self, _text: &str) {}
-    /// What an operator has changed, for the log.
+    /// Logs an admin action.
     fn note(&self, _text: &str) {}
-    /// What is wanted of this node's plugins. An error is a text for the operator. Without any nobody is there.
+    /// Handles a request for this node's plugins. The default has no plugins.
     fn plugins(&self, ask: PluginAsk) -> LocalBoxFuture<'_, Result<PluginReply, String>> {
         let reply = match ask {
             PluginAsk::List => PluginReply::List(Vec::new()),
@@ -127,54 +127,53 @@ pub trait Node {
         };
         async { Ok(reply) }.boxed_local()
     }
-    /// Takes a step with a file that is to be a plugin of this node. An error is a text for the operator.
+    /// Performs one step of a local plugin install.
     fn install(&self, _step: InstallStep) -> LocalBoxFuture<'_, Result<(), String>> {
         async { Err("this node can't install plugins".to_owned()) }.boxed_local()
     }
-    /// A piece of an [`crate::Upload`], as it goes to other nodes.
+    /// Reads a chunk of an [`crate::Upload`], encoded for peers.
     fn uploaded(&self, _id: u64, _offset: u64) -> LocalBoxFuture<'_, Result<String, String>> {
         async { Err("the file is not here".to_owned()) }.boxed_local()
     }
-    /// Has a plugin of this node answer an HTTP request.
+    /// Forwards an HTTP request to a local plugin.
     fn call_plugin(&self, _no: String, _call: PluginCall) -> LocalBoxFuture<'_, PluginAnswer> {
         async { Err(PluginFault::Unknown) }.boxed_local()
     }
-    /// Whether the other end of a connection from this machine is a program of its operators: not one that speaks for
-    /// others, as a gateway does.
+    /// Whether a loopback peer is an operator's process rather than, for example, a reverse proxy.
     fn is_operators(&self, _peer: SocketAddr) -> LocalBoxFuture<'_, bool> {
         async { false }.boxed_local()
     }
 }
 
-/// A kind of warning or error in the log.
+/// A group of similar warnings or errors in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Warning {
-    /// Unix ms of the last one.
+    /// The latest occurrence, in Unix ms.
     pub time_ms: i64,
     /// `warn` or `error`.
     pub level: String,
-    /// The last one's text.
+    /// The latest message.
     pub text: String,
-    /// How many there were.
+    /// The number of occurrences.
     pub count: u64,
 }
 
-/// Why /health is red. The first four texts are v2's.
+/// The reason that /health fails. The first four messages are v2's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     /// This node knows of no slot yet.
     #[error("no slots")]
     NoSlots,
-    /// The cluster's slot count is not this node's.
+    /// The cluster's slot count differs from this node's.
     #[error("slot count not match")]
     SlotCount,
-    /// A slot has no leader that this node knows.
+    /// A Raft group has no known leader.
     #[error("slot leader not found")]
     NoLeader,
-    /// A slot that this node leads, or must route to, does not take requests yet.
+    /// A Raft group that this node leads or routes to does not accept requests yet.
     #[error("slot not ready")]
     NotReady,
-    /// The node is told to stop.
+    /// The node is shutting down.
     #[error("draining")]
     Draining,
     /// The disk reported an error; this node cannot store.
@@ -188,26 +187,26 @@ pub enum Fault {
 /// One line of /readyz.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    /// What was looked at, such as `slots` or `storage`.
+    /// The component checked, such as `slots` or `storage`.
     pub name: &'static str,
-    /// Whether it is as it should be.
+    /// Whether the check passed.
     pub ok: bool,
-    /// Figures for the operator, such as `17 of 17 groups have a leader that is reached`.
+    /// A description for the operator.
     pub detail: String,
 }
 
-/// The state of this node as /health, /healthz and /readyz tell it.
+/// The node's state as reported by /health, /healthz and /readyz.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// What this node itself cannot do; `None`: it serves or routes every slot.
+    /// `None` if this node serves or routes every slot.
     pub fault: Option<Fault>,
-    /// What a node that starts waits for; told by /health beside the fault.
+    /// The condition that a starting node waits for. /health appends it to the error.
     pub waiting: Option<String>,
     /// Details for /readyz. They do not affect its status.
     pub checks: Vec<Check>,
 }
 
-/// Figures of the process. Sizes in bytes.
+/// Process statistics. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Process {
     /// Unix ms when the process started.
@@ -216,24 +215,24 @@ pub struct Process {
     pub resident_size: u64,
     /// Virtual memory.
     pub virtual_size: u64,
-    /// Memory handed out by the allocator; the resident size when it isn't known.
+    /// Allocated memory, or the resident size if unknown.
     pub allocated_size: u64,
     /// User and system time since the start, in seconds.
     pub cpu_seconds: f64,
-    /// Per cent of one CPU, lately.
+    /// Recent CPU usage as a percentage of one core.
     pub cpu_percent: f64,
     /// Open file descriptors.
     pub open_fds: u64,
-    /// How many may be open.
+    /// The file descriptor limit.
     pub fds_max: u64,
     pub threads: u64,
     /// Bytes of the data directory.
     pub disk_size: u64,
-    /// The file system that it is on; 0 until it has been looked at.
+    /// The size of the data directory's file system; 0 until measured.
     pub volume_size: u64,
-    /// What this process may still write there.
+    /// The space available to this process there.
     pub volume_free: u64,
-    /// What this process has had written to disks.
+    /// Bytes that this process has written to disk.
     pub written_size: u64,
     /// Bytes that the background scrub has verified.
     pub scrubbed_size: u64,
@@ -241,75 +240,74 @@ pub struct Process {
     pub corrupt_files: u64,
     /// When the scrub last completed a pass, in Unix seconds; 0: never.
     pub scrubbed_at: u64,
-    /// How long commits of the log took, their fsync included.
+    /// Raft log commit latencies, including fsync.
     pub fsyncs: Durations,
     /// Whether sockets are served by io_uring (else epoll).
     pub io_uring: bool,
     /// Log lines that were dropped, because a disk or a pipe was too slow or failed.
     pub log_dropped: u64,
-    /// The sender of webhooks.
     pub webhooks: WebhookFigures,
     pub plugins: PluginFigures,
-    /// Questions that the datasource has not answered; each is repeated.
+    /// Failed datasource requests; each is retried.
     pub datasource_failures: u64,
-    /// Calls of a hook that have given no verdict.
+    /// Hook requests that returned no verdict.
     pub hook_failures: u64,
 }
 
-/// What the sender of webhooks has counted since the start.
+/// Webhook counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WebhookFigures {
-    /// Events that the receiver has taken: a message, a recipient list or a change of status each.
+    /// Events delivered. Each is a message, a recipient list or a status change.
     pub taken: u64,
-    /// Calls that the receiver has not taken; each is repeated.
+    /// Failed requests; each is retried.
     pub failures: u64,
-    /// Events given up after having been tried for too long.
+    /// Events dropped after their retry period.
     pub given_up: u64,
 }
 
-/// What plugins have heard and asked since the start.
+/// Plugin counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PluginFigures {
-    /// Messages that plugins have heard of.
+    /// Messages delivered to plugins.
     pub told: u64,
-    /// Those that they never will.
+    /// Messages dropped before delivery.
     pub missed: u64,
-    /// Bytes that wait for them now.
+    /// Gauge: bytes queued for plugins.
     pub waiting_size: u64,
-    /// What they have asked the server.
+    /// Requests from plugins.
     pub calls: u64,
-    /// What was refused of it, because too much was under way.
+    /// Requests rejected because too many were in flight.
     pub calls_refused: u64,
 }
 
-/// What a shard has counted about its sockets and rings since the start. Gauges stand for now.
+/// A shard's socket and ring statistics. Counters are cumulative since startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Io {
     pub accepted: u64,
-    /// Connections refused at accept, because a bound was reached.
+    /// Connections rejected at accept because of a limit.
     pub refused: u64,
     /// Accepts that failed: no descriptors, no memory.
     pub accept_errors: u64,
-    /// Connections closed because their unsent output passed its bound.
+    /// Connections closed because their unsent output exceeded its limit.
     pub closed_slow: u64,
-    /// Connections cut because they did not close in time.
+    /// Connections aborted after the close timeout.
     pub closed_late: u64,
-    /// TLS handshakes of clients that took too long, or were too many.
+    /// Client TLS handshakes aborted by the timeout or concurrency limit.
     pub handshakes_cut: u64,
     /// Reads from clients.
     pub reads: u64,
     /// Send system calls (or ring entries) to clients.
     pub sends: u64,
-    /// Writes that the rules asked for; many leave in one send.
+    /// Writes requested by the core; one send may carry many.
     pub writes: u64,
-    /// Gauge: bytes that wait for clients.
+    /// Gauge: bytes queued for clients.
     pub output_size: u64,
     /// Turns of the loop.
     pub turns: u64,
     pub turn_durations: Histogram,
     /// Times that another thread woke the parked shard.
     pub wakeups: u64,
-    /// Times that clients were left alone for a moment.
+    /// Read pauses used to batch client input.
     pub pauses: u64,
     /// Envelopes sent to other shards.
     pub envelopes: u64,
@@ -323,21 +321,21 @@ pub struct Io {
     pub link_bytes_in: u64,
     /// Bytes to other nodes.
     pub link_bytes_out: u64,
-    /// Gauge: bytes that wait for other nodes.
+    /// Gauge: bytes queued for peers.
     pub link_output_size: u64,
     /// Frames from other nodes, of any kind.
     pub link_frames_in: u64,
     /// Frames to other nodes, of any kind.
     pub link_frames_out: u64,
-    /// Of the frames from other nodes, Raft's.
+    /// Raft frames received.
     pub raft_frames_in: u64,
-    /// Of the frames to other nodes, Raft's.
+    /// Raft frames sent.
     pub raft_frames_out: u64,
-    /// Bytes of the bodies of Raft's frames from other nodes.
+    /// Raft frame body bytes received.
     pub raft_bytes_in: u64,
-    /// Bytes of the bodies of Raft's frames to other nodes.
+    /// Raft frame body bytes sent.
     pub raft_bytes_out: u64,
-    /// Links of other nodes that were refused.
+    /// Inbound peer links rejected.
     pub link_refusals: u64,
 }
 

@@ -1,4 +1,4 @@
-//! What a change would do, before it is made: `/manager/plan/…` (docs/http-api.md#plans).
+//! Dry runs of admin actions: `/manager/plan/…` (docs/http-api.md#plans).
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -10,10 +10,10 @@ use crate::{
     response::{ApiResult, Refusal, value},
 };
 
-/// A change of which only the plan is wanted.
+/// An action that is only to be described.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Planned {
-    /// The right that the change asks for.
+    /// The permission that the action requires.
     pub(crate) right: &'static str,
     pub(crate) act: Act,
 }
@@ -31,18 +31,18 @@ impl Planned {
         value(&PlanJson { plan, possible: why_not.is_none(), why_not, right: self.right })
     }
 
-    /// The plan of a change that is refused.
+    /// The response for an action that would be rejected.
     pub(crate) fn refused(self, refusal: &Refusal) -> HttpResponse {
         self.answer(&[], Some(refusal.to_string()))
     }
 }
 
-/// The answer to a call that only wants the plan; `None`: it wants the change.
+/// The response listing `steps` if the request is a dry run, otherwise `None`.
 pub(crate) fn plan(call: &Call, steps: &[Value]) -> Option<ApiResult> {
     Some(Ok(call.plan_of?.answer(steps, None)))
 }
 
-/// The same of a change that is one step: it is told as in the audit list.
+/// Like [`dry_run_steps`], for a single step described as in the audit log.
 pub(crate) fn plan_act(call: &Call) -> Option<ApiResult> {
     let Act { name, tell } = call.plan_of?.act;
     let (target, detail) = tell(call);

@@ -1,5 +1,5 @@
-//! Plugin routes (docs/http-api.md#plugins). Which users belong to which plugin is kept by group 0; the plugins themselves
-//! belong to their nodes ([`host`]), and come to them by [`install`].
+//! Plugin routes (docs/http-api.md#plugins). User bindings are stored in the metadata group.
+//! Plugins run per node ([`host`]) and are distributed by [`install`].
 
 pub(crate) mod all;
 pub(crate) mod host;
@@ -19,9 +19,9 @@ use crate::{
     response::{ApiResult, Refusal, ok, value},
 };
 
-/// What the keys of bindings begin with; uid and plugin follow as a JSON array.
+/// The key prefix of bindings, followed by the uid and plugin as a JSON array.
 const KEY_PREFIX: &str = "plugin_user/";
-/// How many bindings there may be, and the longest key: all of them fit one answer of group 0.
+/// Limits on binding count and key size, so that all bindings fit in one reply.
 const BINDINGS_MAX: usize = 10_000;
 const KEY_SIZE_MAX: usize = 512;
 
@@ -54,7 +54,7 @@ fn key_of(uid: &str, plugin_no: &str) -> Option<String> {
     Some(format!("{KEY_PREFIX}{}", serde_json::to_string(&(uid, plugin_no)).ok()?))
 }
 
-/// What the keys of a user's bindings begin with: a JSON string ends where it says so.
+/// The key prefix of a user's bindings. It is unambiguous because JSON strings are self-delimiting.
 fn prefix_of(uid: &str) -> Option<String> {
     if uid.is_empty() {
         return Some(KEY_PREFIX.to_owned());
@@ -80,10 +80,10 @@ async fn read_bindings(api: &Api, uid: &str) -> Result<Vec<BindingJson>, Refusal
 }
 
 impl Api {
-    /// Which user belongs to which plugin.
+    /// All bindings, as (uid, plugin) pairs.
     ///
     /// # Errors
-    /// Nobody has answered.
+    /// The metadata group is unavailable.
     pub async fn plugin_users(&self) -> Result<Vec<(String, String)>, String> {
         let all = read_bindings(self, "").await.map_err(|refusal| refusal.to_string())?;
         Ok(all.into_iter().map(|binding| (binding.uid, binding.plugin_no)).collect())
@@ -120,7 +120,7 @@ pub(crate) async fn bind(api: &Api, call: &Call) -> ApiResult {
     plan.unwrap_or_else(|| Ok(ok()))
 }
 
-/// POST /plugin/unbind. What is not bound is no error.
+/// POST /plugin/unbind. A missing binding is not an error.
 pub(crate) async fn unbind(api: &Api, call: &Call) -> ApiResult {
     let key = read_binding(call)?;
     if let Some(answer) = plan_act(call) {
@@ -139,7 +139,7 @@ pub(crate) async fn bindings(api: &Api, call: &Call) -> ApiResult {
     Ok(value(&found))
 }
 
-/// Refuses a node that is no member; 0 is this one.
+/// Rejects a node that is not a member. 0 means this node.
 pub(crate) async fn check_node(api: &Api, node: u64) -> Result<(), Refusal> {
     if node == 0 || node == api.settings.node.0 {
         return Ok(());

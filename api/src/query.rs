@@ -1,4 +1,4 @@
-//! The part after `?`, and percent-encoding.
+//! Query string parsing and percent-encoding.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -38,17 +38,17 @@ impl Query {
         self.pairs.iter().rev().cloned().collect()
     }
 
-    /// A signed number: 0 when absent or not a number, the nearest one when out of range.
+    /// A signed number: 0 if absent or invalid, saturating if out of range.
     pub(crate) fn signed(&self, key: &str) -> i64 {
         signed(self.text(key))
     }
 
-    /// An unsigned number: 0 when absent or not a number, the nearest one when out of range.
+    /// An unsigned number: 0 if absent or invalid, saturating if out of range.
     pub(crate) fn unsigned(&self, key: &str) -> u64 {
         unsigned(self.text(key))
     }
 
-    /// A channel type: 255 for everything above.
+    /// A channel type, saturating at 255.
     pub(crate) fn kind(&self, key: &str) -> u8 {
         u8::try_from(self.unsigned(key)).unwrap_or(u8::MAX)
     }
@@ -76,14 +76,13 @@ pub(crate) fn signed(text: &str) -> i64 {
     }
 }
 
-/// The path that the encoded one stands for. Bytes that are no UTF-8 become U+FFFD, which no route
-/// holds.
+/// Percent-decodes a path. Invalid UTF-8 becomes U+FFFD, which no route contains.
 pub(crate) fn decode_path(path: &str) -> Result<String, BadEscape> {
     decode(path, false)
 }
 
-/// The same for routes, which cut it at its slashes: a `/` that was encoded stays so, and with it `%`.
-/// [`decode_part`] undoes that.
+/// Decodes a path for routing. Encoded `/` and `%` stay encoded to preserve segments;
+/// [`decode_segment`] decodes them.
 pub(crate) fn decode_for_routes(path: &str) -> Result<Cow<'_, str>, BadEscape> {
     if !path.contains('%') {
         return Ok(path.into());
@@ -95,7 +94,7 @@ pub(crate) fn decode_for_routes(path: &str) -> Result<Cow<'_, str>, BadEscape> {
     Ok(parts?.join("/").into())
 }
 
-/// What stands between two slashes of a path for routes.
+/// Finishes decoding one segment of a routed path.
 pub(crate) fn decode_part(part: &str) -> String {
     part.replace("%2F", "/").replace("%25", "%")
 }
@@ -122,7 +121,7 @@ fn decode(text: &str, plus_is_blank: bool) -> Result<String, BadEscape> {
     })
 }
 
-/// A text in which all but ASCII letters, digits and `kept` is encoded.
+/// Percent-encodes everything except ASCII letters, digits and `unreserved`.
 pub fn percent_encoded(text: &str, kept: &str) -> String {
     use std::fmt::Write as _;
 

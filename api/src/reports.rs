@@ -1,5 +1,5 @@
-//! What nodes tell each other for answers that are about all of them. One that is away, or runs an older
-//! release, is named in `errors`, and the others' part stands there.
+//! Scatter-gather queries for cluster-wide responses. A node that is offline or on an older release
+//! is listed in `errors`, and the other results are still returned.
 
 use futures::future::join;
 use jindou_core::id::NodeId;
@@ -15,23 +15,23 @@ use crate::{
     varz,
 };
 
-/// What is asked of a node. New ones may be added: an older release says that it does not know them.
+/// A query to a peer. Variants may be added: an older release returns an error for them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Report {
-    /// Its samples.
+    /// Chart samples.
     Samples(Wanted),
-    /// How it is.
+    /// The status report.
     Status,
-    /// Its /varz, with so many connections.
+    /// /varz, with up to `conn_limit` connections.
     Varz { conn_limit: usize },
-    /// Something of its plugins.
+    /// A plugin host request.
     Plugins(PluginAsk),
-    /// A step with a file that is to be one. The answer tells a refusal from a node that has none.
+    /// A plugin install step. The reply distinguishes a rejection from a missing response.
     Install(InstallStep),
 }
 
-/// A node whose part is missing.
+/// A node whose result is missing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct NodeError {
     node_id: String,
@@ -45,10 +45,10 @@ impl NodeError {
 }
 
 impl Api {
-    /// What another node asks of this one, both in JSON.
+    /// Handles a peer's query. The query and result are JSON.
     ///
     /// # Errors
-    /// Why there is no answer, for that node's operator.
+    /// A message for the querying node's operator.
     pub async fn report(&self, asked: &str) -> Result<String, String> {
         let report: Report = serde_json::from_str(asked).map_err(|error| error.to_string())?;
         let answer = match report {
@@ -64,7 +64,8 @@ impl Api {
         answer.map_err(|error| error.to_string())
     }
 
-    /// What all nodes answer, or only one, by node; `own` is this node's answer.
+    /// Queries all nodes, or `only`, and sorts the results by node. `own` computes the local
+    /// result.
     pub(crate) async fn reports<T: DeserializeOwned>(
         &self,
         report: Report,
@@ -72,7 +73,7 @@ impl Api {
         only: Option<NodeId>,
     ) -> (Vec<(NodeId, T)>, Vec<NodeError>) {
         let here = self.settings.node;
-        // Nothing in a report has no form in JSON.
+        // Serializing a query cannot fail.
         let asked = serde_json::to_string(&report).unwrap_or_default();
         let own = async {
             if only.is_none_or(|only| only == here) { Some((here, own.await)) } else { None }

@@ -1,4 +1,4 @@
-//! The responses that routes share (docs/http-api.md#answers), and how replies of a shard become responses.
+//! Common responses and errors (docs/http-api.md#answers), and their mapping from shard replies.
 
 use http::{HeaderName, HeaderValue, StatusCode, header::RETRY_AFTER};
 use jindou_core::request::{Failure, Reply};
@@ -9,16 +9,16 @@ use crate::{
     json::{ReadError, to_json},
 };
 
-/// The largest answer, in bytes, about: what would have more is refused, or shows fewer messages.
+/// The approximate response size limit. Larger results are rejected or return fewer messages.
 pub(crate) const RESPONSE_SIZE_MAX: usize = 64 << 20;
 
-/// What a handler gives: a response, or why not.
+/// The result of a handler.
 pub(crate) type ApiResult = Result<HttpResponse, Refusal>;
 
-/// Names what is wrong where v2's text does not.
+/// Carries the specific cause when v2's message is generic.
 const CAUSE: HeaderName = HeaderName::from_static("x-cause");
 
-/// What v2 says when nobody leads the slot.
+/// v2's error for a leaderless slot.
 const NO_LEADER: &str = "获取频道所在节点失败！";
 
 /// The value of `Retry-After`: a channel's window holds about one second of deliveries.
@@ -51,51 +51,50 @@ impl HttpResponse {
     }
 }
 
-/// Why a call is refused: HTTP 400 with the text, unless noted. Nothing was changed, but for a time-out, after
-/// which the change may still take effect.
+/// A failed request: HTTP 400 with the message, unless noted. Nothing was changed, except after a
+/// timeout, when the change may still take effect.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
-    /// A rule of the route.
+    /// A fixed, route-specific error message.
     #[error("{0}")]
     Rule(&'static str),
-    /// v2's text, which does not say what is wrong.
+    /// A generic v2 message with a separate cause.
     #[error("{text}")]
     Vague {
         text: &'static str,
-        /// What is wrong.
         cause: String,
     },
-    /// The body can't be read.
+    /// The body is malformed.
     #[error("{0}")]
     Body(#[from] ReadError),
-    /// The body can't be read, in routes that say so before the cause.
+    /// The body is malformed, on routes where v2 prefixes the cause.
     #[error("数据格式有误！: {0}")]
     Format(ReadError),
-    /// An id or text is over its bound.
+    /// An ID or string exceeds its size limit.
     #[error("{what} is longer than {max} bytes")]
     TooLong { what: &'static str, max: usize },
-    /// A list is over its bound.
+    /// A list exceeds its length limit.
     #[error("more than {max} of {what} in one request")]
     TooMany { what: &'static str, max: usize },
-    /// The shard did not carry it out.
+    /// The shard failed the request.
     #[error("{0}")]
     Failed(Failure),
     /// HTTP 429, 503 or 507 with `Retry-After`.
     #[error("{}", .0.failure())]
     Rejected(Rejection),
-    /// What the node says.
+    /// An error message built at run time, usually by the node.
     #[error("{0}")]
     Told(String),
-    /// The caller may not do this: HTTP 403, where v2 answers 400.
+    /// Permission denied: HTTP 403, where v2 returns 400.
     #[error("没有权限")]
     NoRight,
-    /// The shard gave an answer to another question.
+    /// The shard's reply does not match the request.
     #[error("internal error")]
     Confused,
 }
 
 impl Refusal {
-    /// The refusal for a failure; `storage` is the route's own text for a failed store.
+    /// Maps a failure. `storage_error`, unless empty, is the route's message for storage failures.
     pub(crate) fn of(failure: Failure, storage: &'static str) -> Self {
         match failure {
             Failure::NoLeader => Self::Rule(NO_LEADER),
@@ -110,7 +109,7 @@ impl Refusal {
         }
     }
 
-    /// The refusal for a reply that is not the hoped for one.
+    /// Maps a failed or unexpected reply.
     pub(crate) fn by(reply: &Reply, storage: &'static str) -> Self {
         if let Reply::Failed(failure) = reply {
             Self::of(*failure, storage)
@@ -119,7 +118,8 @@ impl Refusal {
         }
     }
 
-    /// As [`Self::by`], for a message or stream event: a full queue has rejected all of it.
+    /// Like [`Self::from_reply`], for a message or stream event, which a full queue rejects
+    /// entirely.
     pub(crate) fn of_send(reply: &Reply) -> Self {
         if matches!(reply, Reply::Failed(Failure::Busy)) {
             Self::Rejected(Rejection::Overload)
@@ -128,7 +128,7 @@ impl Refusal {
         }
     }
 
-    /// `ERR(text)`, with the status for the reason.
+    /// `{"msg":…,"status":…}`, with the matching HTTP status.
     pub(crate) fn into_response(self) -> HttpResponse {
         #[derive(Serialize)]
         struct Body {
@@ -156,7 +156,7 @@ impl Refusal {
         if matches!(self, Self::Rejected(_)) {
             response.headers.insert(RETRY_AFTER, RETRY_SECONDS);
         }
-        // Back ends compare the text, so the cause stands beside it.
+        // Backends compare the message, so the cause goes in a header.
         if matches!(self, Self::Vague { .. } | Self::Rejected(_))
             && let Ok(cause) = HeaderValue::try_from(self.cause())
         {
@@ -165,7 +165,7 @@ impl Refusal {
         response
     }
 
-    /// Why, for the log.
+    /// The specific cause, for logging.
     pub(crate) fn cause(&self) -> String {
         if let Self::Vague { cause, .. } = self {
             cause.clone()
@@ -176,18 +176,18 @@ impl Refusal {
         }
     }
 
-    /// The refusal of a body, where v2 says nothing about it.
+    /// A parse error, on routes where v2 gives no details.
     pub(crate) fn bad_body(error: ReadError) -> Self {
         Self::Vague { text: "数据格式有误！", cause: error.to_string() }
     }
 }
 
-/// `LIST(x)` or `OBJ(x)`.
+/// HTTP 200 with `value` as the body.
 pub(crate) fn value<T: Serialize + ?Sized>(value: &T) -> HttpResponse {
     HttpResponse::json(StatusCode::OK, to_json(value))
 }
 
-/// `STATUS(n)`.
+/// HTTP 200 with the body `{"status":n}`.
 pub(crate) fn status(status: u16) -> HttpResponse {
     #[derive(Serialize)]
     struct Body {
@@ -197,12 +197,12 @@ pub(crate) fn status(status: u16) -> HttpResponse {
     value(&Body { status })
 }
 
-/// `OK`.
+/// `{"status":200}`.
 pub(crate) fn ok() -> HttpResponse {
     status(200)
 }
 
-/// `OK-DATA(x)`.
+/// `{"data":…,"status":200}`.
 pub(crate) fn ok_data<T: Serialize>(data: T) -> HttpResponse {
     #[derive(Serialize)]
     struct Body<T> {
@@ -213,7 +213,7 @@ pub(crate) fn ok_data<T: Serialize>(data: T) -> HttpResponse {
     value(&Body { data, status: 200 })
 }
 
-/// The response to a change.
+/// Maps the reply to a write.
 pub(crate) fn done(reply: &Reply, storage: &'static str) -> ApiResult {
     match reply {
         Reply::Done => Ok(ok()),

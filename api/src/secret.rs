@@ -1,4 +1,4 @@
-//! Bytes that must not be shown.
+//! A wrapper that keeps secrets out of debug output.
 
 use std::fmt;
 
@@ -15,7 +15,7 @@ impl Secret {
         Self(bytes.into())
     }
 
-    /// The bytes themselves, for the one place that needs them.
+    /// Exposes the secret bytes.
     pub(crate) fn reveal(&self) -> &[u8] {
         &self.0
     }

@@ -9,7 +9,7 @@ use jindou_core::{
 
 use crate::{manager::LoginSettings, samples::Samples, secret::Secret, time::Zone};
 
-/// Where clients find this node (docs/settings.md#addresses).
+/// The addresses advertised to clients (docs/settings.md#addresses).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses {
     /// `external.tcpAddr`: `host:port`.
@@ -26,28 +26,28 @@ pub struct Addresses {
     pub intranet_tcp: String,
 }
 
-/// Who may read `/metrics`. A log-in and the manager token always open them.
+/// Access control for `/metrics`. A login or the manager token always grants access.
 #[derive(Clone, Debug)]
 pub struct MetricsAccess {
     /// `metrics.token`.
     pub token: Option<Secret>,
-    /// Everybody who reaches the manager port may.
+    /// Allows anonymous access on the manager port.
     pub is_open: bool,
 }
 
-/// Who may bring new plugins to this node (docs/plugins.md#installing).
+/// The accepted sources of plugin uploads (docs/plugins.md#installing).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PluginUploads {
     /// `plugin.uploadOn` is false.
     #[default]
     Off,
-    /// Managers who ask this node. Others may join the cluster as they like, so other nodes are not believed.
+    /// Only managers connected to this node. Peers are unauthenticated and therefore not trusted.
     OfManagers,
-    /// The same, and nodes that pass on what theirs have brought.
+    /// Managers, and peers that forward their uploads.
     OfNodesToo,
 }
 
-/// What the build knows of itself.
+/// Build information.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
     /// The version, as `/varz` shows it.
@@ -71,47 +71,44 @@ impl Default for Version {
     }
 }
 
-/// Settings of the API. Counts and sizes are bounds.
+/// API settings. Counts and sizes are upper limits.
 #[derive(Clone, Debug)]
 pub struct ApiSettings {
     pub node: NodeId,
-    /// `managerToken`. When not blank every call must carry it in the header `token`.
+    /// `managerToken`. Unless blank, every request must send it in the `token` header.
     pub manager_token: String,
-    /// The cluster has drawn it: [`crate::Node::manager_token`].
+    /// The cluster generates the token: see [`crate::Node::manager_token`].
     pub draws_manager_token: bool,
-    /// `corsOrigins`: origins whose pages may call the HTTP API; `*`: all.
+    /// `corsOrigins`: the allowed CORS origins, or `*` for all.
     pub origins: Vec<String>,
-    /// Who may read `/metrics`.
     pub metrics: MetricsAccess,
     /// `managerUID`.
     pub manager_uid: String,
     /// `manager.on`.
     pub manager_on: bool,
-    /// Where clients find this node.
     pub addresses: Addresses,
-    /// What the build knows of itself.
     pub version: Version,
-    /// `conversation.userMaxCount`: how many conversations a sync looks at.
+    /// `conversation.userMaxCount`: the maximum number of conversations per sync.
     pub conversation_count_max: usize,
     /// `conversation.systemOn`: a sync returns conversations with the system account.
     pub system_conversations_on: bool,
-    /// `disableCMDMessageSync`: /message/sync and its acknowledgement answer an empty success.
+    /// `disableCMDMessageSync`: /message/sync and /message/syncack return an empty success.
     pub command_sync_off: bool,
     /// The longest uid, in bytes (the same as the core's).
     pub uid_size_max: usize,
-    /// The longest channel id, in bytes (the same as the core's).
+    /// The longest channel ID, in bytes (the same as the core's).
     pub id_size_max: usize,
-    /// `messageIdstrOn`: an answer to a send holds the message's id as a string, too.
+    /// `messageIdstrOn`: send responses also include the message ID as a string.
     pub id_strings_on: bool,
-    /// `disableEncryption`: more content fits a frame.
+    /// `disableEncryption`: larger payloads fit in a frame.
     pub encryption_off: bool,
     /// How many uids one request may name (members, lists, receivers).
     pub uids_per_request_max: usize,
-    /// The zone in which times are written.
+    /// The time zone for formatted times.
     pub zone: Zone,
     /// `trace.prometheusApiUrl` is set.
     pub prometheus_on: bool,
-    /// A receiver of webhooks hears of each message that is stored.
+    /// A webhook is sent for every stored message.
     pub tells_messages: bool,
     /// `stress`.
     pub stress_on: bool,
@@ -123,12 +120,11 @@ pub struct ApiSettings {
     pub loki_on: bool,
     /// `pprofOn`.
     pub profiling_on: bool,
-    /// `mode` is `release`: the documentation is shut.
+    /// `mode` is `release`, which disables /docs.
     pub release: bool,
     pub plugin_uploads: PluginUploads,
-    /// Log-ins of manager users.
     pub login: LoginSettings,
-    /// What this node remembers of itself, shared by all shards.
+    /// The node's metric history, shared by all shards.
     pub samples: Arc<Samples>,
     /// The bytes that each queue of a shard may hold.
     pub queue_limits: Usage,

@@ -1,4 +1,4 @@
-//! Files that the binary carries: pages for browsers, compressed, with what lets browsers keep them.
+//! Static files embedded in the binary, served with gzip and cache headers.
 
 use bytes::Bytes;
 use http::{
@@ -16,7 +16,7 @@ use crate::{
     query::Query,
 };
 
-/// A file, as it was built in.
+/// An embedded file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StaticFile {
     /// Its name below the path that it is served at.
@@ -27,7 +27,7 @@ pub(crate) struct StaticFile {
     pub(crate) packed: &'static [u8],
 }
 
-/// A file of a page, by the page's folder in `web/dist/` and its name there.
+/// Embeds `web/dist/$page/$name`.
 macro_rules! static_file {
     ($page:literal, $name:literal, $content_type:literal) => {
         $crate::static_file::StaticFile {
@@ -48,9 +48,9 @@ macro_rules! static_file {
 pub(crate) use static_file;
 
 impl StaticFile {
-    /// The file, or 304 when the browser has just this one. Who asks for this very version (`?v=`) keeps it for good. All
-    /// others ask each time: names stay when contents change, so that the nodes of a cluster that is being
-    /// upgraded serve the same ones.
+    /// Serves the file, or 304 if the ETag matches. A request for this exact version (`?v=`) is
+    /// cached indefinitely. Others revalidate each time: file names are stable across releases, so
+    /// that all nodes serve them during an upgrade.
     pub(crate) fn answer(&self, request: &HttpRequest) -> HttpResponse {
         let version = self.version();
         let mut known = request.headers.get_all(IF_NONE_MATCH).iter();
@@ -72,7 +72,7 @@ impl StaticFile {
         response
     }
 
-    /// The contents, compressed for those who take that, unless it makes them larger.
+    /// The contents, gzipped if the client accepts it and the result is smaller.
     fn contents(&self, request: &HeaderMap) -> HttpResponse {
         let is_packed = self.packed.len() < self.bytes.len() && takes_gzip(request);
         let bytes = if is_packed { self.packed } else { self.bytes };
@@ -92,14 +92,14 @@ impl StaticFile {
     }
 }
 
-/// Whether a header If-None-Match names a version; weak tags count (RFC 9110 §13.1.2).
+/// Whether If-None-Match matches a version, using weak comparison (RFC 9110 §13.1.2).
 fn is_among(tags: &HeaderValue, version: &str) -> bool {
     let tags = tags.to_str().unwrap_or_default().split(',').map(str::trim);
     tags.map(|tag| tag.trim_start_matches("W/").trim_matches('"'))
         .any(|tag| tag == "*" || tag == version)
 }
 
-/// Whether the caller takes gzip (RFC 9110 §12.5.3): it names it, or anything, without the weight 0.
+/// Whether Accept-Encoding lists gzip or `*` with a nonzero weight (RFC 9110 §12.5.3).
 fn takes_gzip(request: &HeaderMap) -> bool {
     let all = request.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
     let mut any = false;

@@ -37,20 +37,20 @@ use crate::{
 
 const NO_CLIENT_NO: Refusal = Refusal::Rule("client_msg_no不能为空！");
 
-/// Longest event id and key, type and visibility, in bytes.
+/// Size limits in bytes: for the event ID and key, and for the type and visibility.
 const NAME_SIZE_MAX: usize = 1 << 10;
 const WORD_SIZE_MAX: usize = 256;
 /// The largest payload, in bytes: with its escapes it must fit a frame.
 const PAYLOAD_SIZE_MAX: usize = 256 << 10;
-/// Lanes that eventsync gives when nobody says how many, and at most.
+/// The default and maximum number of substreams per eventsync.
 const LIMIT_DEFAULT: usize = 200;
 const LIMIT_MAX: usize = 2_000;
-/// Bytes of streams in one message result. Beyond it messages have no snapshots and no text: clients
-/// fetch them with eventsync, as `event_sync_hint` says.
+/// The stream bytes per response. Beyond this, messages omit snapshots and text, and
+/// `event_sync_hint` directs clients to eventsync.
 const STREAMS_SIZE_MAX: usize = 16 << 20;
 
 body! {
-    /// POST /message/event. `headers` are taken and not kept.
+    /// POST /message/event. `headers` is accepted but ignored.
     EventBody {
         channel_id: String,
         channel_type: u8,
@@ -78,7 +78,7 @@ struct PlaceJson<'a> {
     from_uid: &'a str,
 }
 
-/// POST /message/event. Answers after the event is committed and applied.
+/// POST /message/event. Responds once the event is committed and applied.
 pub(crate) async fn event(api: &Api, call: &Call) -> ApiResult {
     let body: EventBody = call.read()?;
     check_event(api, &body)?;
@@ -111,7 +111,7 @@ pub(crate) async fn event(api: &Api, call: &Call) -> ApiResult {
     }))
 }
 
-/// The documented refusals in their order, then our bounds.
+/// Runs v2's validation in its documented order, then checks size limits.
 fn check_event(api: &Api, body: &EventBody) -> Result<(), Refusal> {
     if is_blank(&body.channel_id) {
         return Err(NO_CHANNEL);
@@ -138,8 +138,8 @@ fn check_event(api: &Api, body: &EventBody) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Who appends; `None`: the body does not say, and the channel's id does not need it. In a channel
-/// of two it does: whose the message with this client number is says its claim.
+/// The event's sender; `None` if the body omits it and the channel ID does not depend on it. For
+/// two-party channels, it comes from the claim on the client message number.
 async fn sender(api: &Api, body: &EventBody) -> Result<Option<Name>, Refusal> {
     if !is_blank(&body.from_uid) {
         return Ok(Some(body.from_uid.as_str().into()));
@@ -156,7 +156,7 @@ async fn sender(api: &Api, body: &EventBody) -> Result<Option<Name>, Refusal> {
     Ok(Some(if head.from.is_empty() { SYSTEM_UID.into() } else { head.from }))
 }
 
-/// The event of a body, with what it does read from type and payload.
+/// Builds the event, deriving its action from the type and payload.
 fn event_of(body: &EventBody, channel: ChannelId, from: Name) -> StreamEvent {
     let kind = body.event_type.trim().to_lowercase();
     let payload = &body.payload.0;
@@ -211,7 +211,7 @@ fn end(status: LaneStatus, payload: &[u8]) -> EventAction {
     EventAction::End { status, snapshot, end_reason, error: error.into() }
 }
 
-/// What the payload of a `stream.*` event may say; names are exact, unlike those of bodies.
+/// The payload fields of a `stream.*` event. Unlike body fields, they are case-sensitive.
 #[derive(Debug, Default)]
 struct Payload {
     kind: String,
@@ -247,12 +247,13 @@ impl Payload {
     }
 }
 
-/// A number of one byte; 0 for what is none.
+/// Parses a `u8`, or returns 0 if invalid.
 fn small(digits: &str) -> u8 {
     u8::try_from(unsigned(digits.trim())).unwrap_or(0)
 }
 
-/// Asks the channel's slot. The first event of a stream claims its client number on the way.
+/// Appends through the channel's Raft group. A stream's first event also claims its client message
+/// number.
 async fn append(api: &Api, event: StreamEvent) -> Result<Reply, Refusal> {
     let ask = |event: StreamEvent| {
         let target = Target::Id(event.stream.channel.id.clone());
@@ -270,7 +271,7 @@ async fn append(api: &Api, event: StreamEvent) -> Result<Reply, Refusal> {
     Ok(ask(StreamEvent { claimed: true, ..event }).await)
 }
 
-/// Claims a client number for a channel; gives who has it then.
+/// Claims a client message number for a channel and returns the resulting claim.
 pub(crate) async fn claim(
     api: &Api,
     client_msg_no: &Name,
@@ -312,8 +313,8 @@ struct LanesJson<'a> {
     next_msg_event_seq: u64,
 }
 
-/// POST /message/eventsync: the last stored event of each lane, by seq. Hidden ones do not count
-/// against the limit, as they do in v2.
+/// POST /message/eventsync: the last stored event of each substream, by seq. Unlike in v2, hidden
+/// ones do not count against the limit.
 pub(crate) async fn event_sync(api: &Api, call: &Call) -> ApiResult {
     let body: EventSyncBody = call.read()?;
     if is_blank(&body.channel_id) {
@@ -365,7 +366,7 @@ pub(crate) async fn event_sync(api: &Api, call: &Call) -> ApiResult {
     }))
 }
 
-/// The streams of the messages of a result, and the texts of those without.
+/// Renders a response's messages, with stream state or from the JSON cache.
 #[derive(Debug)]
 pub(crate) struct Streams {
     views: BTreeMap<StreamKey, StreamView>,
@@ -387,7 +388,7 @@ impl Streams {
         let mut streams = Self { views: BTreeMap::new(), texts: api.texts.clone() };
         let mut left = STREAMS_SIZE_MAX;
         let asked = by_slot.into_iter().map(|(slot, keys)| async move {
-            // A slot's answers come one after the other, each no larger than a link takes.
+            // Each Raft group is read sequentially, in replies that fit on a link.
             read_all(api, slot, keys).await
         });
         for found in join_all(asked).await {
@@ -402,7 +403,7 @@ impl Streams {
         Ok(streams)
     }
 
-    /// A message of the result.
+    /// Renders a message with its stream state.
     pub(crate) fn show<'a>(&'a self, message: &'a Message, detail: Detail) -> MessageJson<'a> {
         match self.view_of(message) {
             Some(view) => show(message, view, detail),
@@ -414,7 +415,7 @@ impl Streams {
         message.is_stream().then(|| self.views.get(&key_of(message))).flatten()
     }
 
-    /// The same, for whoever writes them one by one.
+    /// Renders one message on serialization, using the cache.
     pub(crate) fn show_one<'a>(
         &'a self,
         message: &'a SharedMessage,
@@ -423,7 +424,7 @@ impl Streams {
         ShownOne { message, streams: self, detail }
     }
 
-    /// Messages of the result, in this order.
+    /// Renders a list of messages on serialization.
     pub(crate) fn show_all<'a>(
         &'a self,
         messages: &'a [SharedMessage],
@@ -433,7 +434,7 @@ impl Streams {
     }
 }
 
-/// Messages of a result; each becomes JSON when its turn comes.
+/// Messages that are rendered during serialization.
 pub(crate) struct Shown<'a> {
     messages: &'a [SharedMessage],
     streams: &'a Streams,
@@ -441,15 +442,15 @@ pub(crate) struct Shown<'a> {
 }
 
 impl Shown<'_> {
-    /// The first of them.
+    /// The first `count` messages.
     pub(crate) fn first(&self, count: usize) -> Self {
         let messages = self.messages.get(..count).unwrap_or(self.messages);
         Self { messages, ..*self }
     }
 
-    /// About how many bytes they have as JSON.
+    /// The approximate JSON size.
     pub(crate) fn size(&self) -> usize {
-        // The text of a stream stands there twice.
+        // A stream's text appears twice.
         let of_stream = |message| self.streams.view_of(message).map_or(0, |view| 2 * view.size());
         self.messages.iter().map(|message| object::size(message) + of_stream(message)).sum()
     }
@@ -465,7 +466,7 @@ impl Serialize for Shown<'_> {
     }
 }
 
-/// One message of a result.
+/// A message that is rendered during serialization.
 pub(crate) struct ShownOne<'a> {
     message: &'a SharedMessage,
     streams: &'a Streams,
@@ -492,7 +493,7 @@ fn forget_contents(lane: &mut LaneView) {
     (lane.live, lane.stored) = (Bytes::new(), Bytes::new());
 }
 
-/// Reads streams of one slot; contents no more than the result may have.
+/// Reads streams from one Raft group, dropping contents beyond the size limit.
 async fn read_all(
     api: &Api,
     slot: SlotId,
@@ -522,7 +523,7 @@ async fn read_all(
     Ok(found)
 }
 
-/// The reader of payloads, for the fuzz target.
+/// Fuzzes the payload parser.
 pub(crate) fn fuzz_payload(bytes: &[u8]) {
     let _ = Payload::read(bytes);
 }

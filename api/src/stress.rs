@@ -1,5 +1,6 @@
-//! Load tests from the manager (docs/http-api.md#load-tests): the testers that operators have added, and what they are told.
-//! Group 0 keeps them. A node puts no load on anything, and calls nobody but the testers of `stressTesters`.
+//! Load tests run from the manager (docs/http-api.md#load-tests). Registered testers are stored in
+//! the metadata group. A node generates no load itself and contacts only the addresses in
+//! `stressTesters`.
 
 use futures::future::join_all;
 use jindou_core::{
@@ -16,12 +17,12 @@ use crate::{
     response::{ApiResult, Refusal, ok, value},
 };
 
-/// What the keys of testers begin with; what each calls itself follows.
+/// The key prefix of testers, followed by the self-reported ID.
 const KEY_PREFIX: &str = "tester/";
 const TESTERS_MAX: usize = 32;
 /// The longest name of a tester, in bytes.
 const NAME_SIZE_MAX: usize = 512;
-/// v2's number for a tester that does not answer.
+/// v2's status code for an unreachable tester.
 const BROKEN: u8 = 3;
 
 const UNKNOWN: Refusal = Refusal::Rule("压测机器不存在！");
@@ -37,7 +38,7 @@ body! {
 }
 
 body! {
-    /// POST /stress/start. The tester judges the task.
+    /// POST /stress/start. The tester validates the task.
     StartBody {
         no: String,
         online: i64,
@@ -48,7 +49,7 @@ body! {
     }
 }
 
-/// A tester as group 0 keeps it. Times are Unix ns.
+/// A tester as stored in the metadata group. Times are Unix ns.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Tester {
@@ -68,12 +69,12 @@ struct TaskJson<'a> {
     channel_prefix: &'a str,
 }
 
-/// A tester that did not do what it was asked.
+/// The error for a failed request to a tester.
 fn failed(cause: String) -> Refusal {
     Refusal::Vague { text: "请求压测机失败！", cause }
 }
 
-/// The address as `stressTesters` has it: only that is ever called.
+/// Returns the matching `stressTesters` entry. No other address is ever contacted.
 fn allowed<'a>(api: &'a Api, addr: &str) -> Result<&'a str, Refusal> {
     let wanted = addr.trim().trim_end_matches('/');
     let found = api.settings.testers.iter().find(|known| known.eq_ignore_ascii_case(wanted));
@@ -82,7 +83,7 @@ fn allowed<'a>(api: &'a Api, addr: &str) -> Result<&'a str, Refusal> {
     })
 }
 
-/// Asks a tester for an object. A body makes it a POST.
+/// Requests a JSON object from a tester, with POST if there is a body.
 async fn ask(
     api: &Api,
     addr: &str,
@@ -92,7 +93,7 @@ async fn ask(
     let url = format!("{}{path}", allowed(api, addr)?);
     let body = body.map(|body| String::from_utf8_lossy(body).into_owned());
     let answer = api.node.ask_tester(url, body).await.map_err(failed)?;
-    // v2's testers may have nothing to say when they start or stop.
+    // v2's testers may return an empty body on start and stop.
     if answer.trim().is_empty() {
         return Ok(Map::new());
     }
@@ -146,7 +147,7 @@ pub(crate) async fn add(api: &Api, call: &Call) -> ApiResult {
     Ok(ok())
 }
 
-/// POST /stress/remove. One that is not there is no error.
+/// POST /stress/remove. An unknown tester is not an error.
 pub(crate) async fn remove(api: &Api, call: &Call) -> ApiResult {
     let body: TesterBody = call.read()?;
     if let Some(answer) = plan_act(call) {
@@ -191,20 +192,20 @@ pub(crate) async fn stop(api: &Api, call: &Call) -> ApiResult {
     Ok(ok())
 }
 
-/// POST /stress/report: the tester's figures, as it tells them.
+/// POST /stress/report: passes through the tester's results.
 pub(crate) async fn report(api: &Api, call: &Call) -> ApiResult {
     let body: TesterBody = call.read()?;
     let tester = tester(api, &body.no).await?;
     Ok(value(&ask(api, &tester.addr, "/v1/stress/report", None).await?))
 }
 
-/// GET /stress/infoList: how each tester is.
+/// GET /stress/infoList: the status of each tester.
 pub(crate) async fn list(api: &Api) -> ApiResult {
     let testers = testers(api).await?;
     let infos = join_all(testers.iter().map(async |tester| {
         let told = ask(api, &tester.addr, "/v1/systemInfo", None).await;
         let mut info = told.unwrap_or_else(|refusal| silent(&refusal.cause()));
-        // What is kept counts: by that the other routes know it.
+        // Use the stored values, by which the other routes identify the tester.
         info.insert("no".to_owned(), tester.no.as_str().into());
         info.insert("addr".to_owned(), tester.addr.as_str().into());
         info
@@ -212,7 +213,7 @@ pub(crate) async fn list(api: &Api) -> ApiResult {
     Ok(value(&infos.await))
 }
 
-/// What v2 tells of a tester that does not answer, and why it does not.
+/// v2's status object for an unreachable tester, with the reason.
 fn silent(why: &str) -> Map<String, Value> {
     let numbers =
         ["cpu_percent", "cpu_core", "memory_total", "memory_free", "memory_used", "memory_percent"];
@@ -237,7 +238,7 @@ fn silent(why: &str) -> Map<String, Value> {
     numbers.chain(texts).chain(others).collect()
 }
 
-/// GET /stress/templates: tasks to begin with. Rates are messages a minute.
+/// GET /stress/templates: example tasks. Rates are messages per minute.
 pub(crate) fn templates() -> ApiResult {
     let groups = |count: u32, members: u32, online: u32, rate: u32| {
         let members = json!({ "count": members, "online": online });

@@ -1,5 +1,5 @@
-//! Tags (docs/http-api.md#tags): v2's cache of who gets the messages of a channel. Here recipients follow
-//! the channel's members at once: /tag shows those of now, and there is nothing to list or forget.
+//! Tags (docs/http-api.md#tags), v2's cache of channel recipients. Here recipients always reflect
+//! the current members: /tag returns them, and there is nothing to list or invalidate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +44,7 @@ struct NodeJson {
 
 const NOT_FOUND: Refusal = Refusal::Rule("tag not found");
 
-/// What names the recipients of a channel: its type and its id.
+/// A channel's tag key: its type and ID.
 fn key_of(channel: &ChannelId) -> String {
     format!("{}-{}", channel.kind, channel.id)
 }
@@ -54,8 +54,8 @@ fn channel_of(key: &str) -> Option<ChannelId> {
     Some(ChannelId::new(id, channel_kind.parse().ok()?))
 }
 
-/// GET /tag: by key, or by channel, who gets the messages of a channel, by the nodes that lead their
-/// slots.
+/// GET /tag: a channel's recipients, selected by key or channel and grouped by the leader of their
+/// slot.
 pub(crate) async fn tag(api: &Api, call: &Call) -> ApiResult {
     let key = call.query.text("tag_key");
     let channel = if key.is_empty() {
@@ -106,7 +106,7 @@ pub(crate) fn tags() -> ApiResult {
     Ok(value::<[(); 0]>(&[]))
 }
 
-/// POST /tag/remove: `OK` always, but for a node that is no member.
+/// POST /tag/remove: a no-op that fails only for an unknown node.
 pub(crate) async fn remove(api: &Api, call: &Call) -> ApiResult {
     let body: RemoveBody = call.read()?;
     check_node(api, body.node_id).await?;

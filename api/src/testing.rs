@@ -1,4 +1,4 @@
-//! A node that answers from a script, and short ways to call the API and look at its answers.
+//! A mock node, and helpers for calling the API in tests.
 
 #![expect(
     clippy::unwrap_used,
@@ -33,60 +33,55 @@ use crate::{
     manager::testing::{admin, admin_token},
 };
 
-/// Answers each question by a function, or from a queue, and remembers what was asked.
+/// Replies from a function or a queue, and records requests.
 pub(crate) struct FakeNode {
     pub(crate) shards: u16,
-    /// By slot: who leads it; those beyond it are not known.
+    /// Leaders by Raft group; groups past the end are unknown.
     pub(crate) homes: Vec<Option<ShardAddr>>,
     pub(crate) health: Health,
     pub(crate) process: Process,
     pub(crate) now_ms: i64,
-    /// Its links and groups.
     pub(crate) figures: Result<ClusterFigures, String>,
-    /// What the node sees of its cluster.
     pub(crate) cluster: Result<ClusterView, String>,
-    /// What the replicas of each slot say.
+    /// The replicas returned for every Raft group.
     pub(crate) replicas: Result<Vec<ReplicaView>, String>,
-    /// What becomes of a change of the cluster.
+    /// The result of every cluster change.
     pub(crate) change: Result<(), String>,
-    /// The changes of the cluster that it was asked for.
+    /// The requested cluster changes.
     pub(crate) changes: RefCell<Vec<ClusterChange>>,
-    /// Its logs, and those of the others.
+    /// Serves Raft log queries for all nodes.
     pub(crate) logs: fn(LogQuery) -> Result<LogPage, String>,
-    /// The key of log-ins.
     pub(crate) login_key: Result<Secret, String>,
-    /// The manager token that the cluster has drawn.
+    /// The cluster-generated manager token.
     pub(crate) manager_token: Option<Secret>,
-    /// Who has logged out, by key.
+    /// Logout records by key.
     pub(crate) logouts: Rc<RefCell<BTreeMap<String, Bytes>>>,
     pub(crate) has_older_nodes: bool,
-    /// What the other nodes answer, whatever they are asked.
+    /// The peers' responses to every query.
     pub(crate) reports: Vec<(NodeId, Result<String, String>)>,
     pub(crate) mono_ms: u64,
-    /// What Prometheus answers, in JSON.
+    /// The JSON response from Prometheus.
     pub(crate) past: Result<String, String>,
-    /// What testers answer, by the end of the path.
+    /// Tester responses by path suffix.
     pub(crate) testers: Vec<(&'static str, Result<String, String>)>,
-    /// What they were asked.
     pub(crate) testers_asked: RefCell<Vec<(String, Option<String>)>>,
-    /// What it was asked.
     pub(crate) past_asked: RefCell<Vec<PastQuery>>,
     pub(crate) failures: Vec<Warning>,
     random: Cell<u128>,
-    /// What the log was to say.
+    /// Logged warnings.
     pub(crate) warnings: RefCell<Vec<String>>,
-    /// What the log was to say of changes.
+    /// Logged admin actions.
     pub(crate) notes: RefCell<Vec<String>>,
-    /// What calls from this machine is another user's program.
+    /// Local requests come from another user's process.
     pub(crate) is_gateway_here: Cell<bool>,
-    /// How often others had a turn while a call was worked on.
+    /// The number of times handlers yielded.
     pub(crate) pauses: Cell<usize>,
     acts: Acts,
     script: Script,
     asked: RefCell<Vec<(Target, String)>>,
 }
 
-/// What operators did, as group 0 keeps it; no test need answer for it.
+/// A built-in audit log, so that tests need not script it.
 #[derive(Default)]
 struct Acts(RefCell<Vec<(String, Bytes)>>);
 
@@ -259,7 +254,7 @@ pub(crate) fn succeed(_: &Target, request: &Request) -> Reply {
     if matches!(request, Request::Scan(_)) { Reply::Scanned(Box::new(empty)) } else { Reply::Done }
 }
 
-/// An API over a scripted node.
+/// An API backed by a mock node.
 pub(crate) struct Fixture {
     pub(crate) node: Rc<FakeNode>,
     pub(crate) api: Api,
@@ -277,7 +272,7 @@ impl Fixture {
         Self::answers(succeed)
     }
 
-    /// Nobody may be asked.
+    /// Any shard request panics.
     pub(crate) fn silent() -> Self {
         Self::replies([])
     }
@@ -287,7 +282,7 @@ impl Fixture {
         Self::with(Script::Answers(Box::new(answer)), |_, _| ())
     }
 
-    /// As [`Self::answers`], with another node or other settings.
+    /// Like [`Self::with_responder`], with a customized node or settings.
     pub(crate) fn configured(
         answer: impl Fn(&Target, &Request) -> Reply + 'static,
         configure: impl FnOnce(&mut FakeNode, &mut ApiSettings),
@@ -385,29 +380,29 @@ impl Fixture {
         block_on(self.api.serve(port, request(method, target, "", headers)))
     }
 
-    /// What a GET answers: status and body.
+    /// The status and body of a GET.
     pub(crate) fn get(&self, target: &str) -> (u16, String) {
         seen(&self.call("GET", target, ""))
     }
 
-    /// What a GET of the manager port answers to who may do everything.
+    /// The status and body of an administrator's GET on the manager port.
     pub(crate) fn get_manager(&self, target: &str) -> (u16, String) {
         let mut headers = HeaderMap::new();
         headers.insert(AUTHORIZATION, admin_token().parse().unwrap());
         seen(&self.call_manager_with("GET", target, "", headers))
     }
 
-    /// What a POST answers: status and body.
+    /// The status and body of a POST.
     pub(crate) fn post(&self, target: &str, body: &str) -> (u16, String) {
         seen(&self.call("POST", target, body))
     }
 
-    /// The last question, as text.
+    /// The last shard request, in debug format.
     pub(crate) fn last_asked(&self) -> (Target, String) {
         self.node.asked.borrow().last().unwrap().clone()
     }
 
-    /// Every question so far, as text.
+    /// All shard requests so far, in debug format.
     pub(crate) fn asked(&self) -> Vec<(Target, String)> {
         self.node.asked.borrow().clone()
     }
@@ -425,18 +420,17 @@ fn request(method: &str, target: &str, body: &str, headers: HeaderMap) -> HttpRe
     }
 }
 
-/// Status and body.
 pub(crate) fn seen(response: &HttpResponse) -> (u16, String) {
     let body = String::from_utf8(response.body.to_vec()).unwrap();
     (response.status.as_u16(), body)
 }
 
-/// `ERR(text)`.
+/// The expected error response.
 pub(crate) fn err(text: &str) -> (u16, String) {
     (400, format!(r#"{{"msg":"{text}","status":400}}"#))
 }
 
-/// `OK`.
+/// The expected success response.
 pub(crate) fn fine() -> (u16, String) {
     (200, r#"{"status":200}"#.to_owned())
 }
@@ -460,7 +454,7 @@ pub(crate) fn message(seq: u64, channel: &str, kind: u8) -> Message {
     }
 }
 
-/// What [`Request::Messages`] gives of a channel with the seqs `1..=last`.
+/// The result of [`Request::Messages`] for a channel with seqs `1..=log_last`.
 pub(crate) fn read_log(
     channel: &ChannelId,
     log_last: u64,

@@ -2,17 +2,17 @@
 
 use jiff::{Timestamp, civil::DateTime, tz::Offset};
 
-/// How many seconds local time is ahead of UTC, at a moment in Unix seconds.
+/// Maps Unix seconds to the local UTC offset in seconds.
 pub type Zone = fn(i64) -> i32;
 
-/// A moment in Unix ms, and how far the clocks of a zone are ahead of UTC then.
+/// Converts Unix ms to a timestamp and the zone's offset at that time.
 fn moment(unix_ms: i64, zone: Zone) -> (Timestamp, Offset) {
     let end = if unix_ms < 0 { Timestamp::MIN } else { Timestamp::MAX };
     let moment = Timestamp::from_millisecond(unix_ms).unwrap_or(end);
     (moment, Offset::from_seconds(zone(moment.as_second())).unwrap_or(Offset::UTC))
 }
 
-/// What those clocks show.
+/// The local date and time.
 fn local(unix_ms: i64, zone: Zone) -> DateTime {
     let (moment, offset) = moment(unix_ms, zone);
     offset.to_datetime(moment)
@@ -34,8 +34,7 @@ pub(crate) fn duration(ms: i64) -> String {
     }
 }
 
-/// A time in Unix ms as RFC 3339 with an offset from UTC. The fraction goes without zeros at its
-/// end.
+/// Formats Unix ms as RFC 3339 with a UTC offset, without trailing zeros in the fraction.
 pub(crate) fn rfc3339(unix_ms: i64, zone: Zone) -> String {
     let (moment, offset) = moment(unix_ms, zone);
     if offset == Offset::UTC {
@@ -78,7 +77,7 @@ mod tests {
         assert_eq!(minutes(1_735_689_659_999, |_| 28_800), "2025-01-01 08:00");
         assert_eq!(seconds(1_735_689_659_999, |_| 28_800), "2025-01-01 08:00:59");
         assert_eq!(minutes(-1, |_| 0), "1969-12-31 23:59");
-        // Clocks that are put forward between the two.
+        // A daylight saving transition lies between the two.
         let summer = |unix_s| if unix_s < 1_743_296_400 { 3_600 } else { 7_200 };
         assert_eq!(minutes(1_743_296_399_000, summer), "2025-03-30 01:59");
         assert_eq!(minutes(1_743_296_400_000, summer), "2025-03-30 03:00");

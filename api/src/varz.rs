@@ -69,7 +69,8 @@ pub(crate) async fn of_shards(api: &Api) -> Result<Vec<Vars>, Refusal> {
     Ok(shards)
 }
 
-/// GET /varz, of any node. `show=conn` adds connections past CONNECT, the most talkative first.
+/// GET /varz for any node. `show=conn` adds connections past CONNECT, those that sent the most
+/// messages first.
 pub(crate) async fn varz(api: &Api, call: &Call) -> ApiResult {
     let node_id = call.query.unsigned("node_id");
     let limit = connection::limit(call.query.signed("conn_limit"));
@@ -77,7 +78,7 @@ pub(crate) async fn varz(api: &Api, call: &Call) -> ApiResult {
     if connection::is_here(api, node_id) {
         return Ok(HttpResponse::json(StatusCode::OK, own(api, conn_limit).await?));
     }
-    // Nothing in a report has no form in JSON.
+    // Serializing a query cannot fail.
     let asked = serde_json::to_string(&Report::Varz { conn_limit }).unwrap_or_default();
     match api.node.reports(Some(NodeId(node_id)), asked).await.pop() {
         None => Err(Refusal::Rule("node not found")),
@@ -86,7 +87,7 @@ pub(crate) async fn varz(api: &Api, call: &Call) -> ApiResult {
     }
 }
 
-/// What this node says, with so many connections.
+/// This node's /varz body, with up to `conn_limit` connections.
 pub(crate) async fn own(api: &Api, conn_limit: usize) -> Result<Bytes, Refusal> {
     let shards = of_shards(api).await?;
     let sum = |value: fn(&Vars) -> u64| shards.iter().map(value).sum::<u64>();
@@ -103,14 +104,14 @@ pub(crate) async fn own(api: &Api, conn_limit: usize) -> Result<Bytes, Refusal> 
     let settings = &api.settings;
     Ok(to_json(&VarzJson {
         server_id: settings.node.0.to_string(),
-        // What v2 says of itself: back ends and the manager's pages may look at it.
+        // v2's server name, which backends and the manager UI may check.
         server_name: "WuKongIM",
         version: &settings.version.version,
         connections: sum(|vars| vars.connections),
         user_handler_count: sum(|vars| vars.online_users),
         user_handler_conn_count: sum(|vars| vars.sessions),
         uptime: duration(now_ms.saturating_sub(process.started_ms)),
-        // Tasks where they are counted, else threads: the closest to what v2 counts.
+        // Threads are the closest equivalent of goroutines.
         goroutine: process.threads,
         mem: process.resident_size,
         cpu: process.cpu_percent,

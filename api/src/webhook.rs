@@ -54,14 +54,14 @@ pub struct Offline<'a> {
     pub message: &'a Message,
     /// The recipients without a master session.
     pub uids: &'a [Name],
-    /// How many messages each of them has not read in all conversations. Empty: not counted.
+    /// Each recipient's total unread count; empty if not computed.
     pub unread: &'a [Option<u64>],
-    /// The node that tells it.
+    /// The node that emits the event.
     pub source: NodeId,
 }
 
 impl Offline<'_> {
-    /// The body of the call. More uids than `compress_above` come as one gzip member.
+    /// The request body. More than `compress_above` uids are sent as one gzip member.
     pub fn body(self, compress_above: Option<usize>) -> Bytes {
         let Self { message, unread, source, .. } = self;
         let uids: Vec<&str> = self.uids.iter().map(|uid| &**uid).collect();

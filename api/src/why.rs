@@ -1,5 +1,6 @@
-//! GET /manager/why: what keeps a user from sending to a channel (docs/http-api.md#why-somebody-cannot-send).
-//! The rules that clients meet decide: they judge a message that nobody gets.
+//! GET /manager/why: diagnoses why a user cannot send to a channel
+//! (docs/http-api.md#why-somebody-cannot-send). It runs the real send authorization on a message
+//! that is never delivered.
 
 use futures::future::join3;
 use jindou_core::{
@@ -19,17 +20,17 @@ use crate::{
     routes::{CHANNELS, USERS},
 };
 
-/// One rule; `ok` is null when it was not come to.
+/// One rule; `ok` is null if it was not evaluated.
 #[derive(Serialize)]
 struct CheckJson {
     rule: &'static str,
     ok: Option<bool>,
-    /// The SENDACK's, or CONNACK's, code.
+    /// The SENDACK or CONNACK reason code.
     reason: Option<u8>,
     fix: Option<Fix>,
 }
 
-/// A call of the manager port that mends it.
+/// A manager request that fixes a failed check.
 #[derive(Serialize)]
 struct Fix {
     method: &'static str,
@@ -44,7 +45,7 @@ struct WhyJson {
     checks: Vec<CheckJson>,
 }
 
-/// Rules of a channel in the order in which they refuse.
+/// Channel rules in evaluation order.
 const RULES: &[(&str, Code)] = &[
     ("channel_banned", Code::Ban),
     ("disbanded", Code::Disband),
@@ -53,7 +54,7 @@ const RULES: &[(&str, Code)] = &[
     ("allowlist", Code::NotInWhitelist),
 ];
 
-/// Who wants to send, and whereto as the client names it.
+/// The sender, and the channel as the client names it.
 struct Wish<'a> {
     uid: &'a str,
     channel_id: &'a str,
@@ -64,14 +65,14 @@ fn fix(path: &'static str, right: &'static str, body: Value) -> Option<Fix> {
     Some(Fix { method: "POST", path, body, right })
 }
 
-/// A check of a fact that refuses with a code.
+/// Builds a check result, with the code and fix if it failed.
 fn check(rule: &'static str, refuses: bool, code: Code, fix: Option<Fix>) -> CheckJson {
     let (reason, fix) = if refuses { (Some(code.into()), fix) } else { (None, None) };
     CheckJson { rule, ok: Some(!refuses), reason, fix }
 }
 
 impl Wish<'_> {
-    /// What the rules of the channel say.
+    /// Evaluates the channel's rules.
     async fn judged(&self, api: &Api) -> Result<Code, Refusal> {
         let channel = send_channel(self.uid, self.channel_id, self.channel_type, false);
         let (target, from) = (Target::Id(channel.id.clone()), Name::from(self.uid));
@@ -80,7 +81,7 @@ impl Wish<'_> {
         if code == Code::SystemError { Err(Refusal::Failed(Failure::Busy)) } else { Ok(code) }
     }
 
-    /// What mends a refusal.
+    /// The fix for a rejection code.
     fn fix(&self, code: Code) -> Option<Fix> {
         let (id, channel_type) = (self.channel_id, self.channel_type);
         let list = json!({"channel_id": id, "channel_type": channel_type, "uids": [self.uid]});
@@ -95,7 +96,7 @@ impl Wish<'_> {
         } else if code == Code::SubscriberNotExist {
             ("/manager/channel/subscriber_add", members)
         } else if channel_type == kind::PERSON {
-            // The flags of what two persons say to each other have no route.
+            // No route changes the flags of a person channel.
             return None;
         } else if code == Code::Ban {
             ("/manager/channel/unban", channel)
@@ -105,7 +106,7 @@ impl Wish<'_> {
         fix(path, CHANNELS, body)
     }
 
-    /// The rules up to the one that refuses are met; the others were not come to.
+    /// Rules before the failing one passed; later ones were not evaluated.
     fn of_channel(&self, code: Code) -> Vec<CheckJson> {
         let refuses = |(_, refusal): &(&str, Code)| *refusal == code;
         let at = RULES.iter().position(refuses);
@@ -139,7 +140,7 @@ pub(crate) async fn why(api: &Api, call: &Call) -> ApiResult {
     .await;
     let (own, judged) = (own?, judged?);
     let is_online = matches!(&online, Reply::Online(items) if !items.is_empty());
-    // Who is away may have been refused before: the other rules say.
+    // Being offline is not a failure. The other checks show whether a login would be rejected.
     let connected =
         CheckJson { rule: "connected", ok: is_online.then_some(true), reason: None, fix: None };
     let may_login = fix("/manager/user/unban", USERS, json!({"uid": uid}));
@@ -168,7 +169,7 @@ mod tests {
     use super::*;
     use crate::testing::Fixture;
 
-    /// The answer to `uid=a` when the channel's rules say this, and the user's own flags are these.
+    /// The diagnosis for `uid=a`, given the channel's reason code and the user's flags.
     fn asked(code: Code, own: ChannelInfo, target: &str) -> Value {
         let fixture = Fixture::answers(move |_, request| match request {
             Request::Online { .. } => Reply::Online(Vec::new()),

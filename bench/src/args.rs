@@ -1,5 +1,4 @@
-//! The command line of the load generator: what it can do, and how mistakes are told. The options of each workload stand
-//! in a file of their own.
+//! Subcommands and usage errors of the load generator. Each workload's options are in a submodule.
 
 mod agent;
 mod common;
@@ -42,25 +41,24 @@ pub(crate) use values::{Sizes, duration};
 
 use values::{payload_size, positive, rate};
 
-/// Put load on a server and measure it.
+/// Generate load against a server and measure its performance.
 #[derive(Debug, Parser)]
 #[command(name = "jindou bench", bin_name = "jindou bench", version, args_override_self = true)]
 pub(crate) struct Bench {
-    /// What to do.
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
-/// What the bench can do.
+/// Subcommands of `jindou bench`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     #[command(flatten)]
     Run(Workload),
-    /// What has changed from one report to others, beyond what equal runs differ
+    /// Compare reports and show changes that exceed run-to-run noise
     Compare(CompareArgs),
-    /// Put load on for a coordinator on another machine (--agents)
+    /// Generate load for a remote coordinator (see --agents)
     Agent(AgentArgs),
-    /// Put load on for the stress test page of a server's manager, ours or WuKongIM's
+    /// Generate load for the stress test page of a Jindou or WuKongIM manager
     Tester(TesterArgs),
     /// A child process of `group`
     #[command(hide = true)]
@@ -70,23 +68,23 @@ pub(crate) enum Command {
 /// The workloads.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Workload {
-    /// Messages between persons: connections in pairs, each sends to its peer
+    /// Benchmark direct messages between pairs of connections
     Send(SendArgs),
-    /// Messages to one group whose members are all online
+    /// Benchmark fan-out to one group with all members online
     Fanout(FanoutArgs),
-    /// Connections that say nothing
+    /// Benchmark idle connections
     Idle(IdleArgs),
-    /// Everybody loses the connection at once, comes back at once and asks for what was missed
+    /// Benchmark a reconnect storm: all clients disconnect, reconnect and sync missed messages
     Storm(StormArgs),
-    /// Answers that are written word by word, and those who read along
+    /// Benchmark streamed messages and the delivery of their deltas
     Streams(StreamsArgs),
-    /// What people do in the course of a day: messages, groups and reads in the shares that a file gives
+    /// Run a configurable mix of direct messages, group messages and reads
     Day(DayArgs),
-    /// HTTP requests of a back end, one under way per connection
+    /// Benchmark the HTTP API with one request in flight per connection
     Requests(RequestsArgs),
-    /// What calm users feel of a busy neighbour: persons' messages, alone and beside one disturbance
+    /// Measure noisy-neighbour latency: direct messages with and without a disturbance
     Neighbours(NeighboursArgs),
-    /// The manager's first page: how fast it is, and what it costs, on an idle and on a busy node
+    /// Measure latency and CPU cost of the manager's overview page on an idle and a busy node
     Manager(ManagerArgs),
     /// Load large groups with bursts, floods and churn, and measure unrelated users
     Group(GroupArgs),
@@ -127,7 +125,7 @@ impl Workload {
         }
     }
 
-    /// How messages are sent, where a rate can be chosen.
+    /// The send options of workloads with a configurable rate.
     pub(crate) fn load(&self) -> Option<&Load> {
         match self {
             Workload::Send(args) => Some(&args.load),
@@ -145,7 +143,7 @@ impl Workload {
     }
 }
 
-/// Parses the arguments that follow `jindou bench`. Help, version and mistakes leave the process.
+/// Parses the arguments after `jindou bench`. Exits on `--help`, `--version` or a usage error.
 pub(crate) fn parse(args: impl Iterator<Item = OsString>) -> Command {
     let words: Vec<OsString> = args.collect();
     read(&words).unwrap_or_else(|error| match mistake(&error) {
@@ -157,7 +155,7 @@ pub(crate) fn parse(args: impl Iterator<Item = OsString>) -> Command {
     })
 }
 
-/// The same for arguments that came from elsewhere; a mistake is given back.
+/// Like [`parse`], but returns usage errors instead of exiting.
 pub(crate) fn understand(args: impl Iterator<Item = OsString>) -> Result<Command, String> {
     let words: Vec<OsString> = args.collect();
     read(&words).map_err(|error| mistake(&error).unwrap_or_else(|| "no workload".to_owned()))
@@ -173,7 +171,7 @@ fn read(words: &[OsString]) -> Result<Command, clap::Error> {
     Ok(command)
 }
 
-/// What is wrong with the arguments, on one line; `None`: nothing, help was asked for.
+/// Formats a usage error on one line. Returns `None` for help and version output.
 fn mistake(error: &clap::Error) -> Option<String> {
     if !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return None;

@@ -1,4 +1,5 @@
-//! Calls of the HTTP API on schedule: a slow answer does not hold back the next call while there is a connection left.
+//! Open-loop HTTP load. A slow response does not delay the next request as long as a connection is
+//! free.
 
 use std::borrow::Cow;
 use std::sync::{Mutex, PoisonError};
@@ -15,48 +16,48 @@ use crate::requests::Connection;
 use crate::schedule::Schedule;
 use crate::setup::spread;
 
-/// What is asked once.
+/// One API request.
 pub(crate) struct Call<'a> {
     pub(crate) path: &'static str,
     pub(crate) body: Cow<'a, str>,
 }
 
-/// When calls are made.
+/// A schedule of API requests.
 pub(crate) struct Calls {
-    /// Moments are in ns since then.
+    /// Origin of all timestamps, which are in ns.
     pub(crate) clock: Instant,
     pub(crate) schedule: Schedule,
-    /// No call is made later, ns.
+    /// No request starts after this time, in ns.
     pub(crate) end: u64,
-    /// Connections, one call under way each.
+    /// Each connection has one request in flight.
     pub(crate) callers: usize,
-    /// What an answer holds once for each thing that was asked for; empty: there is no such thing.
+    /// Substring that occurs once per item in a response. If empty, items are not counted.
     pub(crate) item: &'static str,
 }
 
-/// Where calls go, and the connection of the last one.
+/// An API client that reuses its connection.
 pub(crate) struct Caller<'a> {
     authority: String,
     token: Option<&'a str>,
     connection: Option<Connection>,
 }
 
-/// What one call brought.
+/// Arrival time and size of a response.
 pub(crate) struct Response {
     pub(crate) came: Instant,
     pub(crate) bytes: usize,
     pub(crate) items: usize,
 }
 
-/// What is due next; the connections take turns.
+/// The schedule from which all connections take their next request.
 struct Turns {
     schedule: Schedule,
-    /// How many were due before.
+    /// Number of requests taken so far.
     number: u64,
 }
 
 impl Calls {
-    /// Makes them; `write` gives the call with that number.
+    /// Runs the schedule. `write` builds a request from its index.
     pub(crate) fn make<'a>(
         self,
         common: &Common,
@@ -99,7 +100,7 @@ impl Calls {
 }
 
 impl Turns {
-    /// The moment of the next call, ns, and its number.
+    /// Returns the due time in ns and the index of the next request.
     fn take(turns: &Mutex<Turns>) -> Option<(u64, u64)> {
         let mut turns = turns.lock().unwrap_or_else(PoisonError::into_inner);
         let due = turns.schedule.take(u64::MAX)?;
@@ -118,7 +119,7 @@ impl<'a> Caller<'a> {
         Connection::open(&self.authority, self.token)
     }
 
-    /// One call. A connection on which one has failed is not used again.
+    /// Sends one request. The connection is discarded on failure.
     pub(crate) fn ask(&mut self, call: &Call<'_>, item: &str) -> anyhow::Result<Response> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,

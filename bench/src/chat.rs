@@ -1,5 +1,5 @@
-//! Connections that send and receive: persons in pairs, or one group. What was sent, answered and
-//! delivered is kept per message, so that the run ends with a verdict and not only with a rate.
+//! Generates direct or group messages on one thread. Tracks the acknowledgement and delivery of
+//! each message, so that a run verifies correctness as well as measuring throughput.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -19,16 +19,16 @@ const BATCH_MAX: u64 = 8_192;
 /// The open loop's timer interval while a connection is blocked, ns.
 const BLOCKED_INTERVAL: u64 = 2_000_000;
 
-/// How messages are let go.
+/// Closed-loop or open-loop pacing.
 pub(crate) enum Pace {
-    /// So many in flight per sender.
+    /// A fixed number of messages in flight per sender.
     Closed {
-        /// At most this many of each sender, by the sender's number.
+        /// In-flight limit by sender index.
         in_flight: Vec<usize>,
-        /// When one leaves the count.
+        /// When a message stops counting as in flight.
         until: Until,
     },
-    /// On schedule.
+    /// A fixed schedule.
     Open(Schedule),
 }
 
@@ -36,35 +36,36 @@ pub(crate) enum Pace {
 pub(crate) struct Chat {
     layout: Layout,
     pace: Pace,
-    /// 16 hexadecimal digits that tell this thread's messages of this run from all others.
+    /// 16 hexadecimal digits that identify this run and thread in every message.
     run: String,
     ledgers: Vec<Ledger>,
     in_flight: Vec<usize>,
-    /// Senders with room for more, each once.
+    /// Senders below their in-flight limit, without duplicates.
     ready: VecDeque<usize>,
     is_ready: Vec<bool>,
     /// Number of the open loop's next message.
     turn: usize,
     deferred: Deferred,
-    /// By connection.
+    /// Ordering state by connection.
     seen: Vec<Seen>,
-    /// The same where a connection gets messages of several channels.
+    /// Ordering state by connection and channel, for connections that receive from several
+    /// channels.
     seen_in: HashMap<(usize, (u8, usize)), Seen>,
-    /// By connection: until when the server has all that was written, ns.
+    /// By connection: the server has read everything written before this time, in ns.
     taken: Vec<u64>,
-    /// When the turn before this one began, and this one, ns.
+    /// Start times of the previous and the current turn, in ns.
     turns: [u64; 2],
-    /// Messages intended in its measuring time count towards the latencies.
+    /// Only messages scheduled within the measurement window count towards latency.
     window: Window,
-    /// Sends that may still be made.
+    /// Remaining send budget.
     left: u64,
-    /// When the last one was made, ns.
+    /// Time of the last send, in ns.
     pub(crate) ended: Option<u64>,
-    /// Whether what comes in counts towards the rates.
+    /// Whether incoming frames count towards throughput.
     pub(crate) measuring: bool,
     /// The clock as of this turn, ns.
     now: u64,
-    /// When something last came in, ns.
+    /// Time of the last SENDACK or RECV, in ns.
     pub(crate) progress: u64,
     pub(crate) counts: Counts,
 }
@@ -102,12 +103,12 @@ impl Chat {
         })
     }
 
-    /// All sockets are looked at again from now on.
+    /// Records the start of an event-loop turn.
     pub(crate) fn turn(&mut self, now: u64) {
         self.turns = [self.turns[1], now];
     }
 
-    /// Sends what is due.
+    /// Sends all messages that are due.
     pub(crate) fn pump(&mut self, wire: &mut impl Wire, now: u64) {
         self.now = now;
         while let (Pace::Closed { in_flight, .. }, Some(sender)) =
@@ -222,7 +223,7 @@ impl Chat {
         true
     }
 
-    /// How many connections get that message.
+    /// Number of connections that should receive the message.
     fn receivers(&self, sender: usize, seq: u32) -> u32 {
         self.layout.channel(sender, seq).map_or(0, |(_, channel)| channel.receivers)
     }
@@ -240,7 +241,7 @@ impl Chat {
         }
     }
 
-    /// Sends no more.
+    /// Stops sending.
     pub(crate) fn end(&mut self, now: u64) {
         while self.left > 0 && self.take_due(now).is_some() {
             self.counts.not_offered += 1;
@@ -249,12 +250,12 @@ impl Chat {
         self.ended.get_or_insert(now);
     }
 
-    /// Messages that something is still awaited of.
+    /// Number of messages awaiting acknowledgement or delivery.
     pub(crate) fn pending(&self) -> usize {
         self.ledgers.iter().map(Ledger::pending).sum()
     }
 
-    /// Counts connections that have ended, of which nothing is awaited any more.
+    /// Counts closed connections and stops expecting deliveries to them.
     pub(crate) fn lose(&mut self, gone: &[(usize, Closed)]) {
         for (_, why) in gone {
             self.counts.lost += 1;
@@ -264,7 +265,7 @@ impl Chat {
         self.layout.lose(&gone.iter().map(|(at, _)| *at).collect());
         for sender in 0..self.ledgers.len() {
             let Some(ledger) = self.ledgers.get_mut(sender) else { continue };
-            // Most have nothing under way.
+            // Most senders have nothing in flight.
             if ledger.is_settled() {
                 continue;
             }
@@ -281,8 +282,8 @@ impl Chat {
         }
     }
 
-    /// The counts, with what is open at the end. A send without an answer counts as one whose answer
-    /// came now: leaving it out would make a server that stalls look fast.
+    /// Returns the final counts, including outstanding messages. An unacknowledged send is recorded
+    /// as completing now; omitting it would make a stalled server look fast.
     pub(crate) fn finish(mut self) -> Counts {
         self.counts.not_offered += self.deferred.expire(u64::MAX);
         for ledger in &self.ledgers {
@@ -304,7 +305,7 @@ impl Chat {
         self.counts
     }
 
-    /// The message that `sender` has had stored as that seq.
+    /// Describes an acknowledged message for the history check.
     fn sample(&self, sender: usize, answer: Answer) -> Sample {
         let mut message_no = [0; 32];
         write_no(&mut message_no, &self.run, sender, answer.client_seq);
@@ -328,17 +329,17 @@ impl Chat {
         }
     }
 
-    /// What connection `at` has seen of the channel of a message. Where messages have no place in it, only those of one
-    /// sender are in order.
+    /// The connection's ordering state for the message's channel. If the server assigns no seqs,
+    /// order is checked per sender.
     fn seen(&mut self, at: usize, sender: usize, seq: u32, has_places: bool) -> Option<&mut Seen> {
         if !has_places && self.layout.senders > 1 {
             return Some(self.seen_in.entry((at, (0, sender))).or_default());
         }
         if !matches!(self.layout.routes, Routes::Deck { .. }) {
-            return self.seen.get_mut(at); // it gets the messages of one channel only
+            return self.seen.get_mut(at); // it receives from only one channel
         }
         let (place, channel) = self.layout.channel(sender, seq)?;
-        // What two persons write is one channel for both.
+        // Both directions of a direct conversation share one channel.
         let channel = if channel.kind() == 1 { (1, sender) } else { (2, place) };
         Some(self.seen_in.entry((at, channel)).or_default())
     }
@@ -439,7 +440,7 @@ impl Sink for Chat {
             Outcome::Again => {
                 self.counts.duplicates += 1;
                 let Some(message_seq) = message_seq else {
-                    self.counts.doubled += 1; // without acknowledgements nothing has to come again
+                    self.counts.doubled += 1; // a protocol without RECVACK never retransmits
                     return;
                 };
                 let (now, unread_since) = (self.now, self.turns[0]);
@@ -458,7 +459,7 @@ impl Sink for Chat {
     }
 }
 
-/// Run, sender and seq as 32 hexadecimal digits.
+/// Encodes run, sender and seq as 32 hexadecimal digits.
 fn write_no(out: &mut [u8; 32], run: &str, sender: usize, seq: u32) {
     let (head, tail) = out.split_at_mut(16);
     head.copy_from_slice(run.as_bytes().get(..16).unwrap_or(&[b'0'; 16]));
@@ -469,7 +470,7 @@ fn write_no(out: &mut [u8; 32], run: &str, sender: usize, seq: u32) {
     }
 }
 
-/// Sender and seq of a message of that run.
+/// Decodes sender and seq, if the message belongs to `run`.
 fn read_no(text: &str, run: &str) -> Option<(usize, u32)> {
     let tail = text.strip_prefix(run).filter(|tail| tail.len() == 16)?;
     let sender = u32::from_str_radix(tail.get(..8)?, 16).ok()?;
@@ -526,7 +527,7 @@ mod tests {
         for intended in [500, 1_000, 1_999, 2_000] {
             chat.ledgers.first_mut().unwrap().open(intended, 1);
         }
-        // All answers come late, after the server has been away.
+        // All responses arrive late, after a server stall.
         Sink::now(&mut chat, 1_000_000);
         for seq in 1..=4 {
             chat.answer(0, ack(seq, SUCCESS));
@@ -547,15 +548,15 @@ mod tests {
         }
         chat.recv(1, &no(0, 2), Some(2));
         chat.recv(1, &no(0, 1), Some(1)); // out of order
-        chat.recv(1, &no(0, 1), Some(1)); // again
-        chat.recv(1, &no(0, 1), Some(3)); // again, stored as another
+        chat.recv(1, &no(0, 1), Some(1)); // duplicate
+        chat.recv(1, &no(0, 1), Some(3)); // duplicate with a new seq
         chat.recv(0, &no(0, 3), Some(3)); // to its own sender
         chat.recv(1, "of somebody else", Some(4));
         chat.recv(1, &no(0, 9), Some(9)); // never sent
         chat.answer(0, ack(3, SUCCESS)); // and never delivered
         chat.answer(0, ack(4, 22));
-        chat.answer(0, ack(4, 22)); // again
-        chat.recv(1, &no(0, 4), Some(5)); // refused, and yet
+        chat.answer(0, ack(4, 22)); // duplicate
+        chat.recv(1, &no(0, 4), Some(5)); // rejected but delivered
         let counts = chat.finish();
         assert_eq!((counts.disordered, counts.duplicates, counts.stored_again), (1, 3, 1));
         assert_eq!(counts.doubled, 2);

@@ -1,5 +1,5 @@
-//! One client of the public protocol, without a socket: bytes in, bytes out. Speaks binary frames or
-//! JSON-RPC, bare or over WebSocket, acknowledges what it receives and checks a sample of it.
+//! A sans-I/O client for binary frames or JSON-RPC, over TCP or WebSocket. It acknowledges received
+//! messages and verifies a sample of them.
 
 use std::str;
 use std::sync::Arc;
@@ -23,10 +23,10 @@ pub(crate) const SUCCESS: u8 = 1;
 /// Reason code of a send that may or may not have been stored.
 pub(crate) const OUTCOME_UNKNOWN: u8 = 15;
 
-/// What all clients of a run have in common.
+/// Configuration shared by all clients of a run.
 pub(crate) struct Profile {
     pub(crate) speech: Speech,
-    /// What clients of other servers subscribe to.
+    /// The channel that NATS and Centrifugo clients subscribe to.
     pub(crate) channel: String,
     pub(crate) ws: bool,
     pub(crate) rpc: bool,
@@ -35,15 +35,15 @@ pub(crate) struct Profile {
     pub(crate) host: String,
     pub(crate) path: String,
     pub(crate) token: String,
-    /// Key pairs, shared in turn: making one costs as much as an agreement.
+    /// Key pairs, shared round-robin because generating one costs as much as a key agreement.
     pub(crate) keys: Vec<ClientKey>,
-    /// What messages say, each of another size.
+    /// One payload per configured size.
     pub(crate) payloads: Vec<Vec<u8>>,
-    /// How TLS is spoken, if it is.
+    /// TLS configuration, if enabled.
     pub(crate) tls: Option<Arc<ClientConfig>>,
-    /// One RECV in so many is checked; 0: none.
+    /// Verify every Nth RECV; 0 disables verification.
     pub(crate) verify: u64,
-    /// Whether this client will send or check, and so needs the cipher.
+    /// Whether clients send or verify messages, and so need a key agreement.
     pub(crate) agrees: bool,
     /// SENDs are command messages.
     pub(crate) sync_once: bool,
@@ -54,66 +54,66 @@ pub(crate) struct Profile {
 }
 
 impl Profile {
-    /// Whether a message says one of those things.
+    /// Whether `payload` is one of the run's payloads.
     pub(crate) fn says(&self, payload: &[u8]) -> bool {
         self.payloads.iter().any(|known| known == payload)
     }
 }
 
-/// What a client tells about what came in. `at` is the client's number.
+/// Receives client events. `conn_id` is the client's index.
 pub(crate) trait Sink {
-    /// What follows came in at this moment, ns.
+    /// Sets the arrival time of subsequent events, in ns.
     fn now(&mut self, _now: u64) {}
-    /// CONNACK with success.
+    /// A successful CONNACK.
     fn live(&mut self, at: usize);
     /// SENDACK.
     fn answer(&mut self, at: usize, answer: Answer);
-    /// RECV. No seq: the server gives messages no place in their channel.
+    /// RECV. `message_seq` is `None` if the server assigns no seqs.
     fn recv(&mut self, at: usize, client_msg_no: &str, message_seq: Option<u32>);
-    /// The server has all that was written before that moment, ns.
+    /// The server has read everything written before this time, in ns.
     fn taken_until(&mut self, _at: usize, _moment: u64) {}
     /// EVENT of a stream.
     fn event(&mut self, _at: usize, _id: &str) {}
 }
 
-/// What a SENDACK says.
+/// The contents of a SENDACK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) client_seq: u32,
     pub(crate) reason: u8,
-    /// The message's place in its channel.
+    /// The message's position in its channel.
     pub(crate) message_seq: u32,
 }
 
-/// Why a client is at its end.
+/// The reason a connection closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Closed {
     /// The server closed the connection.
     #[error("the server closed the connection")]
     End,
-    /// The system ended it.
+    /// A socket error.
     #[error("{0}")]
     Io(String),
-    /// CONNACK without success.
+    /// A CONNACK with an error code.
     #[error("CONNECT was refused: {}", reason_words(*.0))]
     Refused(u8),
     /// DISCONNECT.
     #[error("the server ended the session: {}", reason_words(*.0))]
     Kicked(u8),
-    /// The server does not speak the protocol.
+    /// The server violated the protocol.
     #[error("protocol error: {0}")]
     Protocol(String),
-    /// The dial took too long.
+    /// The connection attempt timed out.
     #[error("no CONNACK in time")]
     Slow,
 }
 
-/// What a client has counted.
+/// Per-client counters.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Tally {
     /// RECVs whose key and content were checked.
     pub(crate) verified: u64,
-    /// Those found wrong.
+    /// RECVs that failed verification.
     pub(crate) wrong: u64,
     /// PONGs.
     pub(crate) pongs: u64,
@@ -127,20 +127,20 @@ pub(crate) struct Client {
     pub(crate) voice: Voice,
 }
 
-/// A client without its reader.
+/// Client state other than the decoder, so that both can be borrowed together.
 pub(crate) struct Voice {
     pub(crate) talk: Talk,
     cipher: Option<Cipher>,
     /// The run's payloads in this connection's wire form.
     sealed: Vec<Vec<u8>>,
-    /// State of the mask and of nothing else: it need not be unguessable here.
+    /// RNG state for WebSocket masks, which need not be unpredictable here.
     mask: u32,
-    /// When the PING was written that waits for its PONG, ns.
+    /// Send time of the outstanding PING, in ns.
     pinged: Option<u64>,
 }
 
 impl Client {
-    /// A client whose socket has just been opened; its output holds its first bytes.
+    /// Creates a client for a new socket and queues its first bytes.
     pub(crate) fn new(at: usize, uid: &str, profile: &Profile) -> Client {
         let transport = if profile.ws { Transport::Ws } else { Transport::Tcp };
         // Sixteen bytes in base64; the server only hashes them.
@@ -165,7 +165,8 @@ impl Client {
         client
     }
 
-    /// Writes CONNECT once the transport is up: v2.2.5 loses what comes along with an upgrade.
+    /// Writes CONNECT once the transport is open: v2.2.5 drops data sent along with the upgrade
+    /// request.
     fn connect(&mut self, profile: &Profile) {
         if self.inbound.is_open()
             && let Some(uid) = self.uid.take()
@@ -198,7 +199,7 @@ impl Client {
         voice.sealed = sealed;
     }
 
-    /// Writes a PING; the clock is in ns.
+    /// Writes a PING. `now` is in ns.
     pub(crate) fn ping(&mut self, profile: &Profile, now: u64) {
         self.voice.pinged.get_or_insert(now);
         self.voice.packet(profile, |out| match profile.rpc {
@@ -207,7 +208,7 @@ impl Client {
         });
     }
 
-    /// Takes bytes of the socket.
+    /// Processes bytes read from the socket.
     pub(crate) fn feed(
         &mut self,
         input: &mut [u8],
@@ -253,7 +254,7 @@ impl Voice {
         });
     }
 
-    /// One packet, as one message on WebSocket.
+    /// Writes one packet, framed as one message on WebSocket.
     fn packet(&mut self, profile: &Profile, write: impl FnOnce(&mut Vec<u8>)) {
         if !profile.ws {
             return write(&mut self.talk.out);
@@ -402,7 +403,7 @@ impl Voice {
     }
 }
 
-/// Whether key and content of a RECV are those that were sent.
+/// Whether the key and payload of a RECV are correct.
 fn is_right(recv: &Recv<'_>, cipher: Option<Cipher>, profile: &Profile) -> bool {
     let Some(cipher) = cipher else {
         return profile.says(recv.payload);
@@ -424,7 +425,7 @@ fn payload_text(recv: &Recv<'_>, cipher: Option<Cipher>) -> String {
     String::from_utf8(plain).unwrap_or_default()
 }
 
-/// Appends a frame. Ours always fit: their sizes were checked with the arguments.
+/// Appends a frame. Encoding cannot fail, because argument parsing limits the sizes.
 fn put(out: &mut Vec<u8>, frame: &Frame<'_>, profile: &Profile) {
     let _ = frame::encode(frame, profile.protocol, out);
 }
@@ -444,7 +445,7 @@ fn reason_of(value: &serde_json::Value) -> u8 {
     code.and_then(serde_json::Value::as_u64).and_then(|n| u8::try_from(n).ok()).unwrap_or(0)
 }
 
-/// A reason code in words.
+/// Describes a reason code.
 pub(crate) fn reason_words(reason: u8) -> String {
     let words = match reason {
         2 => "wrong token, or a reserved uid",

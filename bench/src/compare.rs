@@ -1,4 +1,4 @@
-//! `jindou bench compare`: what has changed from one report to others, beyond what equal runs differ.
+//! `jindou bench compare`: shows changes between reports that exceed run-to-run noise.
 
 use anyhow::Context;
 use serde_json::Value;
@@ -7,17 +7,17 @@ use crate::args::CompareArgs;
 use crate::figures::{Change, Figure};
 use crate::page::{Shown, page, plain};
 
-/// A figure of several reports.
+/// One metric across several reports.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Row {
     pub(crate) label: String,
     /// Median and noise in each report.
     pub(crate) cells: Vec<String>,
-    /// Of each report after the first: how it differs from that, and a word for it.
+    /// For each report after the first: its change from the first, and the classification.
     pub(crate) changes: Vec<(String, &'static str)>,
 }
 
-/// Reads the reports, prints what has changed, and writes the page if there is to be one.
+/// Reads the reports, prints the changes and optionally writes an HTML report.
 pub(crate) fn compare(args: &CompareArgs) -> anyhow::Result<()> {
     let mut reports = Vec::new();
     for path in &args.reports {
@@ -49,7 +49,7 @@ pub(crate) fn compare(args: &CompareArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The figures that all reports have.
+/// Compares the metrics present in all reports.
 pub(crate) fn compared(reports: &[&Value]) -> Vec<Row> {
     let mut figures = reports.iter().map(|report| Figure::read(report));
     let first = figures.next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What a run of connections that send and receive has counted.
+//! Counters and histograms of a messaging workload.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use crate::live::Told;
 use crate::schedule::Window;
 use crate::series::Series;
 
-/// What a run has counted. Windowed figures are of the measuring time only.
+/// The counters of a run. `window_*` fields cover only the measurement window.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Counts {
     /// SENDs of the whole run.
     pub(crate) sent: u64,
-    /// SENDACKs with success.
+    /// Successful SENDACKs.
     pub(crate) acked: u64,
     /// SENDACKs with reason 15: the message may be stored.
     #[serde(default)]
@@ -26,57 +26,58 @@ pub(crate) struct Counts {
     pub(crate) not_offered: u64,
     /// Definite rejections, by reason.
     pub(crate) refused: BTreeMap<u8, u64>,
-    /// RECVs that there have to be, of all messages that were not refused.
+    /// Expected RECVs for all messages that were not rejected.
     pub(crate) owed: u64,
-    /// RECVs, the first of each message at each receiver.
+    /// First deliveries of a message to a receiver.
     pub(crate) delivered: u64,
-    /// Further ones of the same message at the same receiver, and RECVs of settled refusals.
+    /// Repeated deliveries, and RECVs of rejected messages that have left the ledger.
     pub(crate) duplicates: u64,
-    /// Those of them with another seq than before: the message was stored more than once.
+    /// Duplicates with a new seq: the message was stored more than once.
     pub(crate) stored_again: u64,
-    /// Those that the protocol does not allow: SENDACKs, and RECVs whose RECVACK the server had, or that came again at once.
+    /// Duplicates that violate the protocol: repeated SENDACKs, and RECVs repeated too soon or
+    /// after the server read the RECVACK.
     pub(crate) doubled: u64,
     /// RECVs with a seq below one seen before on that connection.
     pub(crate) disordered: u64,
-    /// RECVs at a connection they were not for.
+    /// RECVs delivered to the wrong connection.
     pub(crate) misdelivered: u64,
     /// RECVs of messages of other runs.
     pub(crate) foreign: u64,
     /// Connections lost, with the reason of the first.
     pub(crate) lost: u64,
     pub(crate) lost_why: Option<String>,
-    /// SENDACKs with success within the window.
+    /// Successful SENDACKs within the window.
     pub(crate) window_acked: u64,
     /// First RECVs within the window.
     pub(crate) window_delivered: u64,
-    /// From the intended moment to SENDACK, of messages intended within the window.
+    /// Scheduled time to SENDACK, for messages scheduled within the window.
     pub(crate) ack_latency: Latency,
-    /// The same of persons' and of groups' messages, where a run has both.
+    /// SENDACK latency of direct and of group messages, in mixed workloads.
     pub(crate) kinds: [Latency; 2],
-    /// From there to RECV.
+    /// Scheduled time to RECV.
     pub(crate) recv_latency: Latency,
-    /// From there to the RECV of the last receiver.
+    /// Scheduled time to the last receiver's RECV.
     pub(crate) last_latency: Latency,
-    /// From the intended moment until the generator got round to the SEND.
+    /// Scheduled time to the actual SEND.
     pub(crate) lateness: Latency,
-    /// A server that did not read held messages of the open loop back.
+    /// Whether server backpressure delayed open-loop sends.
     pub(crate) held_back: bool,
-    /// How the measuring time went.
+    /// Time series of the measurement window.
     pub(crate) series: Series,
-    /// Acknowledged messages to be looked for in the history.
+    /// Acknowledged messages sampled for the history check.
     #[serde(skip)]
     pub(crate) samples: Samples,
-    /// What is open at the end.
+    /// Messages unresolved at the end of the run.
     pub(crate) rest: Rest,
 }
 
 impl Counts {
-    /// Of nothing, to add others to.
+    /// Empty counts to merge others into.
     pub(crate) fn new() -> anyhow::Result<Counts> {
         Counts::of(Window { start: 0, begin: 0, end: 0 })
     }
 
-    /// Of a run that measures then.
+    /// Empty counts for a measurement window.
     pub(crate) fn of(window: Window) -> anyhow::Result<Counts> {
         Ok(Counts {
             sent: 0,
@@ -108,7 +109,7 @@ impl Counts {
         })
     }
 
-    /// How far it is, for those who watch.
+    /// A snapshot for the progress line.
     pub(crate) fn told(&self, now: u64) -> Told {
         let refused: u64 = self.refused.values().sum();
         Told {
@@ -118,7 +119,7 @@ impl Counts {
         }
     }
 
-    /// Adds those of another thread.
+    /// Merges the counts of another thread.
     pub(crate) fn merge(&mut self, other: &Counts) -> anyhow::Result<()> {
         self.sent += other.sent;
         self.acked += other.acked;

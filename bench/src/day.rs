@@ -1,4 +1,4 @@
-//! What people do in the course of a day: messages on schedule, and beside them the reads of their back end.
+//! The `day` workload: open-loop messages with concurrent backend reads.
 
 use std::sync::mpsc::channel;
 use std::time::Instant;
@@ -15,7 +15,7 @@ use crate::run::{Cues, chat};
 use crate::schedule::{Schedule, Window};
 use crate::setup::{api, make_group, prepare, run_number, settings, speech};
 
-/// Connections of the back end for each kind of reads.
+/// HTTP connections per kind of read.
 const CALLERS: usize = 8;
 
 /// Runs the workload.
@@ -26,7 +26,7 @@ pub(crate) fn day(args: &DayArgs) -> anyhow::Result<Report> {
     let rates = mix.rates(*speed)?;
     let load = args.load(mix.sizes()?, rates.messages);
     prepare(common)?;
-    // Groups of another mix may have other members.
+    // Use a unique prefix: groups left by another mix may have different members.
     let prefix = format!("{}-{:x}", common.prefix, run_number(common.seed));
     let layout = mix.layout(&prefix, common.seed)?;
     for group in &layout.channels {
@@ -40,10 +40,10 @@ pub(crate) fn day(args: &DayArgs) -> anyhow::Result<Report> {
         let people = &layout;
         let reads = scope.spawn(move || match begun.recv() {
             Ok((clock, window)) => read(args, rates, people, clock, window),
-            Err(_) => Ok(Vec::new()), // nobody is connected, which is told below
+            Err(_) => Ok(Vec::new()), // connecting failed; reported below
         });
         let tell = move |clock, window| {
-            // An error means that the reads have failed, which is told below.
+            // Fails only if the read thread failed, which is reported below.
             let _ = tell.send((clock, window));
         };
         let cues = Cues { begun: &tell, ..Cues::NONE };
@@ -69,7 +69,7 @@ pub(crate) fn day(args: &DayArgs) -> anyhow::Result<Report> {
     Ok(report::day(report, &measured.counts, &reads))
 }
 
-/// The reads of the back end, by name.
+/// Runs the backend reads and returns their statistics by name.
 fn read(
     args: &DayArgs,
     rates: Rates,
@@ -79,7 +79,7 @@ fn read(
 ) -> anyhow::Result<Vec<(&'static str, Called)>> {
     let common = &args.common;
     let history = |number| {
-        // Somebody opens a chat to which he writes, too.
+        // A user opens a channel that they also send to.
         let turn = usize::try_from(number).unwrap_or(0);
         let reader = layout.sender(turn);
         let chat = layout.channel(reader, u32::try_from(number).unwrap_or(0).max(1));

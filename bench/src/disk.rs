@@ -1,4 +1,5 @@
-//! What a server tells of its disk at `/metrics`. A thread asks, so that whoever measures does not wait for the answer.
+//! Scrapes the server's disk counters from `/metrics` on a background thread, so that measurement
+//! does not block.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread::JoinHandle;
@@ -6,14 +7,14 @@ use std::thread::JoinHandle;
 use crate::args::Common;
 use crate::http::Api;
 
-/// Since the server's start; what it does not tell is missing.
+/// Counters since server start; `None` if not exported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Disk {
     pub(crate) written: Option<u64>,
     pub(crate) fsyncs: Option<u64>,
 }
 
-/// A question that is under way, or was answered; nobody was asked by default.
+/// A pending or completed scrape. The default yields no counters.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Asked(Arc<Question>);
 
@@ -24,7 +25,7 @@ struct Question {
 }
 
 impl Asked {
-    /// Asks now, if it is known where.
+    /// Starts a scrape if the metrics URL is known.
     pub(crate) fn new(common: &Common) -> Asked {
         let Some(url) = common.metrics() else { return Asked::default() };
         let api = Api::new(&url, common.manager_token.as_deref());
@@ -36,7 +37,7 @@ impl Asked {
         Asked(Arc::new(Question { thread, answer: OnceLock::new() }))
     }
 
-    /// Waits for the answer.
+    /// Waits for the result.
     pub(crate) fn disk(&self) -> Disk {
         let Question { thread, answer } = &*self.0;
         *answer.get_or_init(|| {

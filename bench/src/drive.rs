@@ -1,4 +1,4 @@
-//! The loop of one thread: what is due goes out, what comes in is counted.
+//! The per-thread event loop: sends due messages and records responses.
 
 use std::time::Duration;
 
@@ -10,22 +10,22 @@ use crate::process::Usage;
 use crate::schedule::Window;
 use crate::wire::Wire;
 
-/// What is looked at meanwhile.
+/// Observers of a running workload.
 pub(crate) struct Watch<'a> {
-    /// Reads what the server and the generator have used; none: another thread does.
+    /// Samples server and generator resource usage. `None` if another thread does.
     pub(crate) usage: Option<&'a dyn Fn() -> Usage>,
     pub(crate) live: Teller<'a>,
     pub(crate) heed: Heed<'a>,
 }
 
-/// Is shown the counts several times a second, with the clock in ns, and says whether the run goes on.
+/// Called several times per second with the counts and the time in ns. Returns whether to continue.
 pub(crate) type Heed<'a> = Option<&'a (dyn Fn(&Counts, u64) -> bool + Sync)>;
 
-/// How often, ns.
+/// In ns.
 const HEED_EVERY: u64 = 200_000_000;
 
-/// Drives the workload until its window has ended and nothing is missing, or nothing comes any more for `drain` ns.
-/// Gives the length of the window and what processes had used at its two ends.
+/// Drives the workload until its window has ended and either nothing is outstanding or nothing has
+/// arrived for `drain` ns. Returns the window's length and the resource usage at its start and end.
 pub(crate) fn drive(
     wire: &mut impl Wire,
     chat: &mut Chat,
@@ -60,7 +60,7 @@ pub(crate) fn drive(
         }
         if now >= end && now >= looked + 5_000_000 {
             looked = now;
-            // An open loop that is behind still owes what was due before the end.
+            // A lagging open loop must still send the messages that were due before the end.
             let owed = chat.next_due().is_some();
             if !owed && chat.pending() == 0 {
                 break;
@@ -93,7 +93,7 @@ pub(crate) fn drive(
     })
 }
 
-/// One turn of clients that only stay.
+/// Runs one turn for idle clients.
 pub(crate) fn step(wire: &mut impl Wire, left: Duration) -> anyhow::Result<()> {
     wire.turn(left.min(Duration::from_millis(100)), &mut Quiet)?;
     wire.flush();

@@ -1,5 +1,6 @@
-//! Many clients on one thread: one epoll instance, one read per readable socket, everything that piled
-//! up for a socket in one write per turn. The generator must cost less than the server it measures.
+//! Runs many clients on one thread with one epoll instance. Each turn reads the readable sockets
+//! and batches each socket's output into one write. The generator must cost less than the server it
+//! measures.
 
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -23,13 +24,13 @@ use crate::wire::{Post, Wire};
 const TIMER: Token = Token(usize::MAX);
 /// Reads of one socket in a turn, so that a busy one does not starve the others.
 const READS: usize = 4;
-/// A dial that takes longer is given up and made again.
+/// A connection attempt is retried after this timeout.
 const DIAL_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The clients of one thread.
 pub(crate) struct Engine<'a> {
     profile: &'a Profile,
-    /// Each connection's in turn; at least one.
+    /// Assigned to connections round-robin. Never empty.
     peers: Vec<Peer>,
     sources: Vec<IpAddr>,
     poll: Poll,
@@ -41,7 +42,7 @@ pub(crate) struct Engine<'a> {
     dirty: Vec<usize>,
     again: Vec<usize>,
     gone: Vec<(usize, Closed)>,
-    /// What clients that are no more have counted.
+    /// Accumulated counters of closed clients.
     tally: Tally,
     ping: Pinger,
 }
@@ -56,7 +57,6 @@ struct Conn {
 }
 
 impl Conn {
-    /// Whether something is left to be written.
     fn owes(&self) -> bool {
         self.client.talk().out.len() > self.written || self.socket.owes()
     }
@@ -68,14 +68,14 @@ struct Pinger {
     last: Instant,
 }
 
-/// How dialling went.
+/// Statistics of the connection phase.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Dialled {
     /// From the first dial to the last CONNACK.
     pub(crate) took: Duration,
     /// From a dial to its CONNACK.
     pub(crate) latency: Latency,
-    /// Dials made again.
+    /// Number of retries.
     pub(crate) again: u64,
 }
 
@@ -111,7 +111,7 @@ impl<'a> Engine<'a> {
         })
     }
 
-    /// The client with that number, if it is connected.
+    /// The client with this index, if its socket is open.
     fn client(&mut self, at: usize) -> Option<&mut Speaker> {
         self.conns.get_mut(at)?.as_mut().map(|conn| &mut conn.client)
     }
@@ -120,7 +120,7 @@ impl<'a> Engine<'a> {
         matches!(self.conns.get(at), Some(Some(_)))
     }
 
-    /// Has the client's output written at the end of the turn.
+    /// Schedules the client's output to be written at the end of the turn.
     fn touch(&mut self, at: usize) {
         if let Some(Some(conn)) = self.conns.get_mut(at)
             && !conn.dirty
@@ -130,18 +130,18 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// What all clients have counted so far.
+    /// The sum of all clients' counters.
     pub(crate) fn tally(&self) -> Tally {
         self.conns.iter().flatten().fold(self.tally, |sum, conn| add(sum, conn.client.talk().tally))
     }
 
-    /// Clients whose connection stands.
+    /// Number of logged-in clients.
     pub(crate) fn live(&self) -> usize {
         self.conns.iter().flatten().filter(|conn| conn.client.talk().is_live).count()
     }
 
-    /// Opens a connection for each uid, so many at a time, until each has its CONNACK; `came` hears of every one, and is
-    /// asked whether that goes on.
+    /// Connects every uid, `concurrency` at a time. `on_progress` is called with the index of each
+    /// new connection, and once per turn with `None`, when returning false aborts.
     pub(crate) fn dial(
         &mut self,
         uids: &[String],
@@ -152,7 +152,7 @@ impl<'a> Engine<'a> {
     ) -> anyhow::Result<Dialled> {
         let began = Instant::now();
         let mut dialled = Dialled { took: Duration::ZERO, latency: Latency::new()?, again: 0 };
-        // (number, when, which try)
+        // (index, start time, attempt)
         let mut under_way: Vec<(usize, Instant, u32)> = Vec::with_capacity(at_a_time);
         let mut again: Vec<(usize, u32)> = Vec::new();
         let mut waiting = 0..uids.len();
@@ -192,7 +192,7 @@ impl<'a> Engine<'a> {
             }
             for (at, why) in std::mem::take(&mut self.gone) {
                 if !self.has(at) {
-                    continue; // a refused connection fails to write and to read
+                    continue; // a refused connection reports both a write and a read error
                 }
                 let Some(place) = under_way.iter().position(|dial| dial.0 == at) else {
                     anyhow::bail!("connection {at} was lost while others were dialled: {why}");
@@ -211,12 +211,12 @@ impl<'a> Engine<'a> {
         Ok(dialled)
     }
 
-    /// Where the connection with that number goes.
+    /// The endpoint of the connection with this index.
     fn peer(&self, at: usize) -> anyhow::Result<&Peer> {
         self.peers.get(at % self.peers.len().max(1)).context("no server")
     }
 
-    /// Starts to connect to a node, whose number wraps around.
+    /// Starts connecting to `node`, modulo the node count.
     pub(crate) fn open(&mut self, at: usize, uid: &str, node: usize) -> anyhow::Result<()> {
         let source = self.sources.get(at % self.sources.len().max(1));
         let mut socket =
@@ -249,7 +249,8 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// epoll counts in ms; shorter waits go through a timer, the shortest are not waited for.
+    /// epoll has millisecond resolution, so short waits use a timerfd and very short ones do not
+    /// block.
     fn arm(&self, wait: Duration) -> anyhow::Result<Option<Duration>> {
         if wait < Duration::from_micros(20) {
             return Ok(Some(Duration::ZERO));
@@ -310,7 +311,7 @@ impl<'a> Engine<'a> {
                 return;
             }
             if conn.socket.is_drained_by(size, self.scratch.len()) {
-                break; // drained: epoll reports what comes next
+                break; // drained: epoll reports further input
             }
         }
         if conn.owes() && !conn.dirty {
@@ -319,7 +320,7 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// PINGs a share of the clients each tenth of a second, so that each is pinged in time.
+    /// Pings a fraction of the clients every 100 ms, covering all of them once per interval.
     fn pings(&mut self) {
         let since = self.ping.last.elapsed();
         if since < Duration::from_millis(100) || self.conns.is_empty() {
@@ -382,7 +383,7 @@ impl Wire for Engine<'_> {
             };
             conn.dirty = false;
             if !conn.connected {
-                continue; // epoll says when
+                continue; // epoll reports when it connects
             }
             loop {
                 let out = &mut conn.client.talk_mut().out;
@@ -417,7 +418,7 @@ impl Wire for Engine<'_> {
         }
     }
 
-    /// Writes nothing: [`Wire::flush`] does, after the caller has added its own.
+    /// Does not write: the caller queues its own output and then calls [`Connections::flush`].
     fn turn(&mut self, wait: Duration, sink: &mut impl Sink) -> anyhow::Result<()> {
         let wait = if self.again.is_empty() { self.arm(wait)? } else { Some(Duration::ZERO) };
         let Some(mut events) = self.events.take() else {
@@ -433,7 +434,7 @@ impl Wire for Engine<'_> {
         }
         for event in &events {
             if event.token() == TIMER {
-                // Reading it only makes it quiet again.
+                // The read only clears the timer.
                 let _ = self.timer.wait();
                 continue;
             }
@@ -457,7 +458,7 @@ impl Wire for Engine<'_> {
     fn lose(&mut self) -> Vec<(usize, Closed)> {
         let mut lost = Vec::new();
         for (at, why) in std::mem::take(&mut self.gone) {
-            // One that fails to write and to read is told twice.
+            // A connection is listed twice if both its write and its read failed.
             if self.has(at) {
                 self.close(at);
                 lost.push((at, why));
@@ -467,7 +468,7 @@ impl Wire for Engine<'_> {
     }
 }
 
-/// Collects the clients that have come up.
+/// Collects newly connected clients.
 struct Up(Vec<usize>);
 
 impl Sink for Up {

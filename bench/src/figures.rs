@@ -1,31 +1,32 @@
-//! The figures of a report, whatever its workload: every number of its JSON whose name says what it measures. Of equal
-//! runs they have a median and a range, which is their noise.
+//! Extracts metrics from any JSON report by key suffix. Across repeated runs, each metric has a
+//! median and a range; the range estimates its noise.
 
 use serde_json::{Map, Value, json};
 
 use crate::report::number;
 
-/// Below so many runs a range says too little: of two equal pairs of runs a fifth look different.
+/// Minimum rounds for a meaningful range. With two rounds each, one in five identical
+/// configurations appears to differ.
 const ROUNDS_MIN: usize = 3;
 
-/// What one unit of a figure is, and whether more of it is better.
+/// A metric's unit and preferred direction.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Kind {
     pub(crate) unit: &'static str,
-    /// What the number in the JSON is divided by.
+    /// Divisor that converts the JSON value to `unit`.
     scale: f64,
     pub(crate) more_is_better: bool,
 }
 
-/// One figure in one or several equal runs.
+/// One metric over one or more identical runs.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Figure {
-    /// Its place in the JSON, such as `sendack.p99_us`.
+    /// JSON path, such as `sendack.p99_us`.
     pub(crate) name: String,
-    /// What people call it.
+    /// Human-readable name.
     pub(crate) label: String,
     pub(crate) kind: Kind,
-    /// Of each run, in units.
+    /// One value per run, in the metric's unit.
     pub(crate) values: Vec<f64>,
 }
 
@@ -37,18 +38,18 @@ pub(crate) struct Spread {
     pub(crate) high: f64,
 }
 
-/// What became of a figure from one report to another.
+/// The change of a metric between two reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Better,
     Worse,
-    /// No more than equal runs differ.
+    /// Within run-to-run variation.
     Noise,
-    /// There are too few runs to tell.
+    /// Too few runs to decide.
     Unknown,
 }
 
-/// By the end of a number's name.
+/// Metric kinds by key suffix.
 const KINDS: [(&str, Kind); 10] = [
     ("per_s", Kind { unit: "/s", scale: 1.0, more_is_better: true }),
     ("cpu_us_per_unit", Kind { unit: "µs", scale: 1.0, more_is_better: false }),
@@ -61,7 +62,7 @@ const KINDS: [(&str, Kind); 10] = [
     ("fsyncs_per_unit", Kind { unit: "fsyncs", scale: 1.0, more_is_better: false }),
     ("bytes_per_connection", Kind { unit: "B", scale: 1.0, more_is_better: false }),
 ];
-/// Parts of a report that are no figures of the server.
+/// Report sections that contain no server metrics.
 const OTHERS: [&str; 9] = [
     "settings",
     "check",
@@ -74,11 +75,11 @@ const OTHERS: [&str; 9] = [
     "knee",
 ];
 
-/// How figures are ordered.
+/// Display order of metrics, by unit.
 const UNITS: [&str; 7] = ["/s", "ms", "µs", "cores", "MB", "B", "fsyncs"];
 
 impl Figure {
-    /// Those of equal runs, by their reports; one that a run lacks is left out.
+    /// Extracts the metrics of identical runs, omitting those missing from any run.
     pub(crate) fn of(reports: &[&Value]) -> Vec<Figure> {
         let mut runs = reports.iter().map(|report| {
             let mut found = Vec::new();
@@ -112,7 +113,7 @@ impl Figure {
         figures
     }
 
-    /// Those of a report that was written as JSON, of all its rounds.
+    /// Extracts the metrics of all rounds of a JSON report.
     pub(crate) fn read(report: &Value) -> Vec<Figure> {
         match report.get("rounds").and_then(Value::as_array) {
             Some(rounds) if !rounds.is_empty() => Figure::of(&rounds.iter().collect::<Vec<_>>()),
@@ -120,13 +121,13 @@ impl Figure {
         }
     }
 
-    /// An amount of it with its unit.
+    /// Formats a value with its unit.
     pub(crate) fn amount(&self, value: f64) -> String {
         let gap = if self.kind.unit == "/s" { "" } else { " " };
         format!("{}{gap}{}", number(value), self.kind.unit)
     }
 
-    /// The median, and the noise if there is more than one run.
+    /// Formats the median, with the noise if there are several runs.
     pub(crate) fn told(&self) -> String {
         let spread = self.spread();
         match self.values.len() {
@@ -147,8 +148,9 @@ impl Figure {
         Spread { low: at(0), median, high: at(sorted.len().wrapping_sub(1)) }
     }
 
-    /// What has become of it in `later`. A change counts when the ranges lie apart and the medians are further from
-    /// each other than either range is wide: equal runs look so once in 22 with three rounds each, once in 100 with four.
+    /// Classifies the change to `later`. It is significant if the ranges are disjoint and the
+    /// medians differ by more than the wider range. The false-positive rate is 1 in 22 with three
+    /// rounds each, and 1 in 100 with four.
     pub(crate) fn change(&self, later: &Figure) -> Change {
         let (old, new) = (self.spread(), later.spread());
         if self.values.len().min(later.values.len()) < ROUNDS_MIN {
@@ -180,7 +182,7 @@ impl Spread {
     }
 }
 
-/// All figures with their spread, for the JSON report.
+/// All metrics with their spread, for the JSON report.
 pub(crate) fn json(figures: &[Figure]) -> Value {
     let one = |figure: &Figure| {
         let mut spread = figure.spread().json();
@@ -192,14 +194,14 @@ pub(crate) fn json(figures: &[Figure]) -> Value {
     figures.iter().map(one).collect::<Map<_, _>>().into()
 }
 
-/// A number of a report that is a figure.
+/// A metric value from one report.
 struct Found {
     name: String,
     kind: Kind,
     value: f64,
 }
 
-/// A table for spreadsheets: a line for each run, a column for each figure.
+/// CSV with one row per run and one column per metric.
 pub(crate) fn csv(figures: &[Figure]) -> String {
     let cell = |text: String| match text.contains([',', '"', '\n']) {
         true => format!("\"{}\"", text.replace('"', "\"\"")),
@@ -229,7 +231,7 @@ fn collect(value: &Value, name: &str, into: &mut Vec<Found>) {
             items.iter().enumerate().for_each(|(place, value)| enter(&place.to_string(), value));
         }
         Value::Number(number) => {
-            // The numbers of a list are named as the list is.
+            // Array elements take their kind from the array's key.
             let word = name.rsplit('.').find(|part| part.parse::<usize>().is_err());
             let kind = KINDS.iter().find(|(end, _)| word.is_some_and(|word| word.ends_with(end)));
             if let (Some((_, kind)), Some(value)) = (kind, number.as_f64()) {
@@ -240,7 +242,7 @@ fn collect(value: &Value, name: &str, into: &mut Vec<Found>) {
     }
 }
 
-/// What people call the figure with that name. `unit`: what the run counts.
+/// The human-readable name of a metric. `unit` is the run's unit of work.
 fn label(name: &str, kind: Kind, unit: &str) -> String {
     let name = name.replace("processes.0.", "server ").replace("processes.", "server ");
     let name = match name.as_str() {

@@ -1,5 +1,5 @@
-//! Proof by sample: messages that were acknowledged are looked up in the history of their channels, over HTTP and
-//! after the load, so that the proof costs the measured server nothing.
+//! Verifies a sample of acknowledged messages against channel history. The check runs over HTTP
+//! after the load, so it does not affect the measurement.
 
 use base64_simd::STANDARD;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use crate::args::Common;
 use crate::setup::api;
 use crate::speaker::Speech;
 
-/// Messages that one thread keeps for the proof.
+/// Sample size per thread.
 const SAMPLES_MAX: usize = 256;
 
 /// An acknowledged message.
@@ -18,13 +18,13 @@ pub(crate) struct Sample {
     pub(crate) from_uid: String,
     pub(crate) channel_id: String,
     pub(crate) channel_type: u8,
-    /// Which of the run's payloads it has.
+    /// Index into the run's payloads.
     pub(crate) payload: usize,
     pub(crate) message_seq: u32,
     pub(crate) client_msg_no: String,
 }
 
-/// Some of the acknowledged messages, each with the same chance to be among them.
+/// A uniform reservoir sample of the acknowledged messages.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Samples {
     seen: u64,
@@ -32,22 +32,22 @@ pub(crate) struct Samples {
     kept: Vec<Sample>,
 }
 
-/// What became of the proof.
+/// The result of the history check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Proof {
-    /// It was not asked for, or there is no way to tell, which is said.
+    /// Disabled or unsupported, with the reason.
     Skipped(String),
-    /// The history could not be asked.
+    /// The history request failed.
     Failed(String),
     Done {
         checked: usize,
-        /// What stood there instead, of those that were not as they were sent.
+        /// A description of each missing or altered message.
         missing: Vec<String>,
     },
 }
 
 impl Samples {
-    /// Where to put the message that has just been acknowledged; mostly nowhere.
+    /// Counts an acknowledged message and returns its reservoir index, if it is sampled.
     pub(crate) fn draw(&mut self) -> Option<usize> {
         self.seen += 1;
         if self.kept.len() < SAMPLES_MAX {
@@ -68,20 +68,20 @@ impl Samples {
         }
     }
 
-    /// Adds those of another thread.
+    /// Merges the samples of another thread.
     pub(crate) fn merge(&mut self, other: &Samples) {
         self.seen += other.seen;
         self.kept.extend_from_slice(&other.kept);
     }
 
-    /// At most so many, of all threads alike.
+    /// Up to `limit` samples, spread evenly over the threads.
     fn pick(&self, most: usize) -> impl Iterator<Item = &Sample> {
         self.kept.iter().step_by(self.kept.len().div_ceil(most.max(1)).max(1))
     }
 }
 
 impl Proof {
-    /// Adds that of another generator.
+    /// Merges the result of another generator.
     pub(crate) fn merge(&mut self, other: Proof) {
         match (&mut *self, other) {
             (Proof::Done { checked, missing }, Proof::Done { checked: more, missing: also }) => {
@@ -112,7 +112,8 @@ impl Proof {
         }
     }
 
-    /// What of it fails a run; without an answer only one that was asked for does.
+    /// The failure to report, if any. Unreadable history fails the run only if the check was
+    /// explicitly requested.
     pub(crate) fn failure(&self, was_asked_for: bool) -> Option<String> {
         match self {
             Proof::Failed(why) if was_asked_for => Some(format!("the history is not to be seen: {why}")),
@@ -125,7 +126,7 @@ impl Proof {
     }
 }
 
-/// Looks the samples up. `payloads`: what messages say.
+/// Looks up the samples and compares them with `payloads`.
 pub(crate) fn prove(common: &Common, samples: &Samples, payloads: &[Vec<u8>]) -> Proof {
     if common.prove == Some(0) {
         return Proof::Skipped("--prove 0".to_owned());
@@ -173,7 +174,7 @@ pub(crate) fn prove(common: &Common, samples: &Samples, payloads: &[Vec<u8>]) ->
     Proof::Done { checked, missing }
 }
 
-/// What an answer holds in place of a message.
+/// Describes what the response contains instead of the expected message, if it differs.
 fn differs(sample: &Sample, payload: &str, answer: &Value) -> Option<&'static str> {
     let Some(message) = answer.pointer("/messages/0") else {
         return Some("nothing");

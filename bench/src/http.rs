@@ -1,4 +1,4 @@
-//! Questions to the HTTP API of a server: blocking, HTTP/1.1 or HTTPS, a connection for each.
+//! A blocking HTTP/1.1 and HTTPS client for the server's API, with one connection per request.
 
 use std::io::{self, Read as _};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -8,11 +8,9 @@ use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use ureq::{Agent, http::Request, tls::TlsConfig};
 
-/// The largest answer, in bytes.
+/// Maximum response size in bytes.
 const RESPONSE_SIZE_MAX: u64 = 64 << 20;
-/// How long to wait for a connection.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
-/// How long the server may be silent.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The HTTP API of a server.
@@ -24,18 +22,18 @@ pub struct Api {
 }
 
 impl Api {
-    /// The API at `base` (`http://HOST:PORT` or `https://…`, with or without a path; `http://` and `:80` may be left
-    /// out), which `token` opens (the header `token`).
+    /// Creates a client for `base` (`http://HOST:PORT` or `https://…`; the path, `http://` and
+    /// `:80` are optional). `token` is sent in the `token` header.
     pub fn new(base: &str, token: Option<&str>) -> Api {
         Api::trusting(TlsConfig::default(), base, token)
     }
 
-    /// The same, where certificates are believed as `tls` says.
+    /// Like [`Api::new`], with a custom TLS configuration.
     pub fn trusting(tls: TlsConfig, base: &str, token: Option<&str>) -> Api {
         let scheme = if base.contains("://") { "" } else { "http://" };
         let config = Agent::config_builder()
             .http_status_as_error(false)
-            // The token is for that server and no other.
+            // A redirect must not leak the token to another server.
             .max_redirects(0)
             .max_idle_connections(0)
             .timeout_connect(Some(CONNECT_TIME_MAX))
@@ -51,7 +49,7 @@ impl Api {
         }
     }
 
-    /// The same API with the token of a manager's log-in.
+    /// Adds the bearer token of a manager login.
     #[must_use]
     pub fn with_login(self, login: String) -> Api {
         Api { login: Some(login), ..self }
@@ -67,7 +65,7 @@ impl Api {
         Ok(())
     }
 
-    /// Waits until GET /health answers 200.
+    /// Waits until GET /health returns 200.
     pub(crate) fn wait(&self, most: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
@@ -81,11 +79,11 @@ impl Api {
         }
     }
 
-    /// Status and body of the answer to one request.
+    /// Sends one request and returns the response status and body.
     ///
     /// # Errors
-    /// The server can't be reached, is silent for a minute, or does not speak HTTP; what is asked
-    /// can't be written as HTTP.
+    /// The request is invalid, the server is unreachable, a read times out after a minute, or the
+    /// response is not HTTP.
     pub fn ask(&self, method: &str, path: &str, body: &str) -> anyhow::Result<(u16, String)> {
         let mut request = Request::builder()
             .method(method)
@@ -105,14 +103,14 @@ impl Api {
         let mut text = Vec::new();
         let body = answer.body_mut().with_config().limit(RESPONSE_SIZE_MAX);
         match body.reader().read_to_end(&mut text) {
-            // One that is cut off is given as far as it came: it makes no sense to its reader.
+            // Return a truncated body as received; the caller will fail to parse it.
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error.into()),
             Ok(_) | Err(_) => Ok((status, String::from_utf8_lossy(&text).into_owned())),
         }
     }
 }
 
-/// `HOST:PORT` of an address without a path, for connections that are put under load.
+/// Extracts `HOST:PORT` from a URL without a path, for load-generating connections.
 pub(crate) fn authority_of(base: &str) -> anyhow::Result<String> {
     let rest = match base.split_once("://") {
         None => base,
@@ -124,7 +122,7 @@ pub(crate) fn authority_of(base: &str) -> anyhow::Result<String> {
     Ok(rest.to_owned())
 }
 
-/// Reads what has come. A signal ends a wait that has a limit, and is no silence.
+/// Reads, retrying on `EINTR`: signals interrupt reads on sockets that have a timeout.
 pub(crate) fn read(from: &mut impl io::Read, room: &mut [u8]) -> io::Result<usize> {
     loop {
         match from.read(room) {
@@ -134,7 +132,7 @@ pub(crate) fn read(from: &mut impl io::Read, room: &mut [u8]) -> io::Result<usiz
     }
 }
 
-/// Connects to the first address of `host:port` that takes it.
+/// Connects to the first reachable address of `host:port`.
 pub(crate) fn connect(authority: &str) -> anyhow::Result<TcpStream> {
     let has_port = authority.rsplit_once(']').map_or(authority, |(_, tail)| tail).contains(':');
     let host = if has_port { authority.to_owned() } else { format!("{authority}:80") };
@@ -160,7 +158,7 @@ mod tests {
 
     use super::*;
 
-    /// What a server hears that gives one answer, and what the caller makes of that.
+    /// Serves one canned response. Returns the raw request and the client's result.
     fn exchange(api: impl FnOnce(&str) -> Api, answer: &'static str) -> (String, (u16, String)) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();

@@ -1,4 +1,4 @@
-//! Connections that say nothing: how fast they come, what they cost, whether they stay.
+//! The `idle` workload: connection rate, resource cost and stability of idle connections.
 
 use std::sync::{Barrier, OnceLock};
 use std::time::{Duration, Instant};

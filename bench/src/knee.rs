@@ -1,5 +1,5 @@
-//! The search for the knee: the highest rate at which latency stays below a bound. Above it a server's queue grows for as
-//! long as the load lasts, so a rate by itself says little, and the knee much.
+//! Searches for the knee: the highest rate at which latency stays within a limit. Above it, the
+//! server's queue grows for as long as the load lasts, so throughput alone is misleading.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 use crate::report::{Report, number};
 use crate::rounds::rounds;
 
-/// Where the search begins when no rate is given, messages per second.
+/// Default initial rate, in messages per second.
 const START: f64 = 1_000.0;
-/// How close the highest rate that holds and the lowest that does not have to be.
+/// The search ends when the lowest failed rate is within this factor of the highest sustained rate.
 const PRECISION: f64 = 1.05;
-/// How often the rate that was found may be lowered until its rounds hold it.
+/// Maximum number of times the rate is lowered because the final rounds do not sustain it.
 const CORRECTIONS_MAX: usize = 10;
 
 /// One rate that was tried.
@@ -22,23 +22,25 @@ pub(crate) struct Step {
     pub(crate) rate: f64,
     /// The slower of SENDACK and RECV, µs.
     pub(crate) p99_us: f64,
-    /// Why it was not held; `None`: p99 was below the bound, and nothing was refused or lost.
+    /// The reason the rate was not sustained. `None`: p99 was within the limit, without significant
+    /// rejections or any loss.
     pub(crate) missed: Option<String>,
-    /// The generator could do no more.
+    /// The generator was saturated.
     pub(crate) is_generators: bool,
 }
 
-/// What the search has found.
+/// The result of the search.
 #[derive(Debug)]
 pub(crate) struct Knee {
-    /// The highest rate that was held.
+    /// The highest sustained rate.
     pub(crate) held: f64,
-    /// The lowest that was not.
+    /// The lowest failed rate.
     pub(crate) missed: Step,
     pub(crate) steps: Vec<Step>,
 }
 
-/// Searches, measures at the rate that was found, and lowers that until the median of the rounds is below the bound.
+/// Finds the knee and measures there, lowering the rate until the median p99 of the rounds is
+/// within the limit.
 pub(crate) fn measure(
     bound: Duration,
     start: Option<f64>,
@@ -79,8 +81,8 @@ pub(crate) fn measure(
     bail!("latency wanders too much: no rate near {}/s is held in all rounds", number(knee.held))
 }
 
-/// Doubles or halves the rate until it has one that is held and one that is not, and goes on between them. A rate is
-/// missed when it is missed twice: the machine may have been busy.
+/// Doubles or halves the rate until the knee is bracketed, then bisects. A rate must fail twice, to
+/// tolerate transient load on the machine.
 pub(crate) fn search(
     start: f64,
     mut attempt: impl FnMut(f64) -> anyhow::Result<Step>,
@@ -116,13 +118,13 @@ pub(crate) fn search(
     }
 }
 
-/// Without a fraction, where that makes no difference.
+/// Rounds rates whose fractional part is insignificant.
 fn round(rate: f64) -> f64 {
     if rate >= 100.0 { rate.round() } else { rate }
 }
 
 impl Step {
-    /// What a run at that rate says.
+    /// Evaluates the report of a run at `rate`.
     fn read(rate: f64, bound: Duration, report: &Report) -> Step {
         let number = |pointer: &str| report.json.pointer(pointer).and_then(Value::as_f64);
         let p99 = |name: &str| number(&format!("/{name}/p99_us")).unwrap_or(0.0);

@@ -1,17 +1,17 @@
-//! Latencies: histograms that keep three digits, and what is read off them.
+//! Latency histograms with three significant digits, and their percentiles.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_json::{Value, json};
 
-/// Longest latency told apart, in ns; longer ones count as this.
+/// In ns. Larger latencies are clamped.
 const LONGEST: u64 = 3_600_000_000_000;
 
 /// Latencies in ns.
 #[derive(Clone, Debug)]
 pub(crate) struct Latency(Histogram<u64>);
 
-/// What is read off a histogram, in ns.
+/// Percentiles in ns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) count: u64,
@@ -22,7 +22,7 @@ pub(crate) struct Summary {
     pub(crate) max: u64,
 }
 
-/// As buckets: the highest value of each that holds something, and how many it holds. Nothing is lost.
+/// Serializes losslessly as the upper bound and count of each non-empty bucket.
 impl Serialize for Latency {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.collect_seq(self.0.iter_recorded().map(|b| (b.value_iterated_to(), b.count_at_value())))
@@ -44,17 +44,16 @@ impl Latency {
         Ok(Latency(Histogram::new_with_bounds(1, LONGEST, 3)?))
     }
 
-    /// Counts one.
     pub(crate) fn record(&mut self, ns: u64) {
         self.0.saturating_record(ns.clamp(1, LONGEST));
     }
 
-    /// Adds those of another thread.
+    /// Merges the histogram of another thread.
     pub(crate) fn merge(&mut self, other: &Latency) -> anyhow::Result<()> {
         Ok(self.0.add(&other.0)?)
     }
 
-    /// The shortest one and the mean, ns.
+    /// In ns.
     pub(crate) fn shortest_and_mean(&self) -> (u64, f64) {
         if self.0.is_empty() { (0, 0.0) } else { (self.0.min(), self.0.mean()) }
     }
@@ -75,14 +74,14 @@ impl Latency {
     }
 }
 
-/// Where the curve of a distribution is read, in percent: dense towards the slow end.
+/// Percentiles of the distribution curve, denser towards the tail.
 const CURVE: [f64; 27] = [
     0.0, 10.0, 20.0, 30.0, 40.0, 50.0, 60.0, 70.0, 75.0, 80.0, 85.0, 90.0, 92.5, 95.0, 96.0, 97.0,
     98.0, 99.0, 99.5, 99.7, 99.9, 99.95, 99.97, 99.99, 99.997, 99.999, 100.0,
 ];
 
 impl Latency {
-    /// The distribution as pairs of percent and µs; as far as there are enough latencies to tell.
+    /// The distribution as (percentile, µs) pairs, omitting percentiles with too few samples.
     pub(crate) fn curve(&self) -> Value {
         let count = self.0.len() as f64;
         let told = |percent: &&f64| **percent >= 100.0 || (1.0 - **percent / 100.0) * count >= 1.0;
@@ -97,7 +96,7 @@ impl Latency {
 }
 
 impl Summary {
-    /// In µs, as the JSON report has it.
+    /// JSON with values in µs.
     pub(crate) fn json(&self) -> Value {
         let us = |ns: u64| ns as f64 / 1000.0;
         json!({

@@ -1,68 +1,67 @@
-//! Who is connected on one thread, and who writes what to whom. Everything about a message follows from its sender and
-//! number, so that neither a sender nor a receiver has to remember it.
+//! The users, channels and message routes of one thread. A message's channel and payload are
+//! derived from its sender and seq, so they need not be stored.
 
 use std::collections::BTreeSet;
 
 use crate::args::Sizes;
 
-/// Clients are known by their number.
+/// Clients are identified by index.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
     /// One uid per connection.
     pub(crate) uids: Vec<String>,
-    /// The first so many connections send.
+    /// The first `senders` connections send.
     pub(crate) senders: usize,
     pub(crate) channels: Vec<Channel>,
     pub(crate) routes: Routes,
     pub(crate) sizes: Sizes,
 }
 
-/// Where messages go.
+/// A message destination.
 #[derive(Clone, Debug)]
 pub(crate) struct Channel {
     pub(crate) id: String,
     pub(crate) members: Members,
-    /// How many connections get each message.
+    /// Number of connections that receive each message.
     pub(crate) receivers: u32,
 }
 
-/// Who gets the messages of a channel.
+/// The recipients of a channel.
 #[derive(Clone, Debug)]
 pub(crate) enum Members {
-    /// The person whose uid the channel's id is.
+    /// The user whose uid is the channel ID.
     Person,
     /// All connections but the sender's.
     All,
-    /// Those connections but the sender's, in order.
+    /// These connections, sorted, except the sender's.
     Some(Vec<usize>),
 }
 
-/// Which channels somebody writes to.
+/// The mapping from senders to channels.
 #[derive(Clone, Debug)]
 pub(crate) enum Routes {
-    /// The one with the sender's number.
+    /// The channel with the sender's index.
     Own,
-    /// The first.
+    /// The first channel.
     First,
-    /// As in a deck of cards that is played over and over: who sends next, and where each sender's messages go, one after
-    /// another.
+    /// Repeating sequences: `order` lists the senders, and `routes` lists each sender's channels.
     Deck { order: Vec<usize>, routes: Vec<Vec<usize>> },
 }
 
 impl Channel {
-    /// The channel of a person who is online or not.
+    /// The direct channel to a user.
     pub(crate) fn person(id: String, is_online: bool) -> Channel {
         Channel { id, members: Members::Person, receivers: u32::from(is_online) }
     }
 
-    /// 1 person, 2 group.
+    /// The channel type: 1 is direct, 2 is a group.
     pub(crate) fn kind(&self) -> u8 {
         if matches!(self.members, Members::Person) { 1 } else { 2 }
     }
 }
 
 impl Layout {
-    /// Who sends the message with that number of the open loop.
+    /// The sender of the open loop's message with this number.
     pub(crate) fn sender(&self, number: usize) -> usize {
         match &self.routes {
             Routes::Deck { order, .. } => {
@@ -73,7 +72,7 @@ impl Layout {
         }
     }
 
-    /// The channel of a message, and its number.
+    /// The index and channel of a message.
     pub(crate) fn channel(&self, sender: usize, seq: u32) -> Option<(usize, &Channel)> {
         let place = match &self.routes {
             Routes::Own => sender,
@@ -87,7 +86,7 @@ impl Layout {
         Some((place, self.channels.get(place)?))
     }
 
-    /// These connections have ended, each for the first time: later messages have fewer receivers.
+    /// Removes closed connections from the receiver counts. Each must be passed only once.
     pub(crate) fn lose(&mut self, gone: &BTreeSet<usize>) {
         let uids: BTreeSet<&String> = gone.iter().filter_map(|at| self.uids.get(*at)).collect();
         for channel in &mut self.channels {
@@ -101,22 +100,22 @@ impl Layout {
         }
     }
 
-    /// Which of the run's payloads a message has.
+    /// The index of a message's payload.
     pub(crate) fn payload(&self, sender: usize, seq: u32) -> usize {
         self.sizes.pick(draw(sender, seq))
     }
 
-    /// The number of a connection among those that get that message; `None`: it does not.
+    /// The connection's receiver index for a message, or `None` if it is not a recipient.
     pub(crate) fn receiver(&self, at: usize, sender: usize, seq: u32) -> Option<u32> {
         if !self.is_receiver(at, sender, seq) {
             return None;
         }
-        // A person is the only one. A larger number would only take memory.
+        // A direct message has one receiver; a larger index would only enlarge the bit set.
         let is_person = self.channel(sender, seq).is_some_and(|found| found.1.kind() == 1);
         if is_person { Some(0) } else { u32::try_from(at).ok() }
     }
 
-    /// Whether connection `at` is one that gets that message.
+    /// Whether the connection is a recipient of the message.
     pub(crate) fn is_receiver(&self, at: usize, sender: usize, seq: u32) -> bool {
         let Some((_, channel)) = self.channel(sender, seq) else {
             return false;
@@ -129,7 +128,7 @@ impl Layout {
     }
 }
 
-/// A number that looks drawn and is always the same for the same message (splitmix64).
+/// A deterministic pseudo-random number for a message (splitmix64).
 fn draw(sender: usize, seq: u32) -> u64 {
     let sender = u64::try_from(sender).unwrap_or(0);
     let mut n = ((sender << 32) | u64::from(seq)).wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -1,5 +1,5 @@
-//! What became of each message of one sender: acknowledged, refused, delivered, to whom. Entries leave
-//! when nothing more can happen to them, so the ledger is as long as what is in flight.
+//! Tracks the acknowledgement and deliveries of each message of one sender. Settled entries are
+//! removed, so the ledger's size is proportional to the messages in flight.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,11 +19,11 @@ pub(crate) struct Ledger {
 
 #[derive(Debug)]
 struct Entry {
-    /// When it was to be sent, ns.
+    /// Scheduled send time in ns.
     intended: u64,
     ack: Ack,
     receivers: u32,
-    /// Receivers that do not have it.
+    /// Receivers still awaiting delivery.
     missing: u32,
     got: Bits,
 }
@@ -40,7 +40,7 @@ pub(crate) enum Ack {
 }
 
 impl Ack {
-    /// What the reason code of a SENDACK means.
+    /// Classifies the reason code of a SENDACK.
     pub(crate) fn of(reason: u8) -> Ack {
         match reason {
             SUCCESS => Ack::Stored,
@@ -50,32 +50,32 @@ impl Ack {
     }
 }
 
-/// What an event meant.
+/// The result of recording a SENDACK or RECV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The first of its kind for this message; `complete` when it was the last one awaited.
+    /// The first occurrence of this event.
     First {
-        /// When the message was to be sent, ns.
+        /// Scheduled send time in ns.
         intended: u64,
-        /// Answered, and with every receiver.
+        /// No acknowledgement or delivery is outstanding.
         complete: bool,
         /// It was the RECV of the last receiver.
         is_last: bool,
     },
-    /// It had happened before.
+    /// The event was already recorded.
     Again,
     /// No such message.
     Unknown,
 }
 
-/// What is left when a run has ended.
+/// Messages unresolved at the end of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rest {
-    /// Acknowledged, but some receiver has not got it: a broken promise.
+    /// Acknowledged but not delivered to every receiver: a violation.
     pub(crate) undelivered: u64,
-    /// Never answered: unknown.
+    /// No SENDACK arrived, so the outcome is unknown.
     pub(crate) unanswered: u64,
-    /// Refused, but delivered: a broken promise.
+    /// Rejected but delivered: a violation.
     pub(crate) phantoms: u64,
 }
 
@@ -89,7 +89,7 @@ impl Ledger {
         self.first.wrapping_add(u32::try_from(self.entries.len()).unwrap_or(u32::MAX))
     }
 
-    /// Enters the next message, for so many receivers, and gives its client seq.
+    /// Adds the next message and returns its client seq.
     pub(crate) fn open(&mut self, intended: u64, receivers: u32) -> u32 {
         let seq = self.next();
         self.entries.push_back(Entry {
@@ -102,7 +102,7 @@ impl Ledger {
         seq
     }
 
-    /// A SENDACK came.
+    /// Records a SENDACK.
     pub(crate) fn answer(&mut self, seq: u32, ack: Ack) -> Outcome {
         let Some(entry) = self.entry(seq) else {
             return self.settled(seq);
@@ -117,7 +117,7 @@ impl Ledger {
         Outcome::First { intended, complete, is_last: false }
     }
 
-    /// A RECV came to the receiver with that number.
+    /// Records a RECV at `receiver`.
     pub(crate) fn deliver(&mut self, seq: u32, receiver: u32) -> Outcome {
         let Some(entry) = self.entry(seq) else {
             return self.settled(seq);
@@ -133,15 +133,16 @@ impl Ledger {
         Outcome::First { intended, complete, is_last }
     }
 
-    /// A receiver is gone: nothing is awaited of it any more. `number` tells by which one it is known to each message that
-    /// was for it. Gives how many messages it has missed, and how many of those are complete without it.
+    /// Stops expecting deliveries to a disconnected receiver. `number` maps a seq to that
+    /// receiver's index, if it is a recipient. Returns the number of messages it missed and how
+    /// many of those are now complete.
     pub(crate) fn excuse(&mut self, number: impl Fn(u32) -> Option<u32>) -> (u64, u64) {
         let (mut missed, mut complete) = (0, 0);
         for (seq, entry) in (self.first..).zip(&mut self.entries) {
             if number(seq).is_some_and(|receiver| entry.got.set(receiver)) {
                 entry.receivers -= 1;
                 entry.missing -= 1;
-                // One that is refused is owed to nobody.
+                // Rejected messages have no expected deliveries.
                 missed += u64::from(matches!(entry.ack, Ack::None | Ack::Stored));
                 complete += u64::from(entry.missing == 0 && entry.ack == Ack::Stored);
             }
@@ -150,12 +151,12 @@ impl Ledger {
         (missed, complete)
     }
 
-    /// Whether nothing can happen to any message any more.
+    /// Whether all messages are settled.
     pub(crate) fn is_settled(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Messages that something is still awaited of.
+    /// Number of messages awaiting acknowledgement or delivery.
     pub(crate) fn pending(&self) -> usize {
         let settled = |entry: &&Entry| match entry.ack {
             Ack::None => true,
@@ -165,12 +166,13 @@ impl Ledger {
         self.entries.iter().filter(settled).count()
     }
 
-    /// Moments of the messages that were never answered.
+    /// Scheduled times of the messages without a SENDACK.
     pub(crate) fn unanswered(&self) -> impl Iterator<Item = u64> {
         self.entries.iter().filter(|e| e.ack == Ack::None).map(|e| e.intended)
     }
 
-    /// What is left. Phantoms that were settled already are not in it; [`Outcome`] told of them.
+    /// Counts unresolved messages. Excludes phantoms that were already settled and reported through
+    /// [`Outcome`].
     pub(crate) fn rest(&self) -> Rest {
         let mut rest = Rest::default();
         for entry in &self.entries {
@@ -195,14 +197,14 @@ impl Ledger {
         if seq >= 1 && seq < self.first { Outcome::Again } else { Outcome::Unknown }
     }
 
-    /// Lets go of what is stored and delivered. Refused entries stay as long as something before them
-    /// does, and then leave as well: a RECV of one after that is counted as a repetition.
+    /// Removes settled entries from the front. A rejected entry is removed once all earlier ones
+    /// are; a later RECV for it counts as a duplicate.
     fn settle(&mut self) {
         while let Some(entry) = self.entries.front() {
             let done = match entry.ack {
                 Ack::None => false,
                 Ack::Stored => entry.missing == 0,
-                // A refused message that reached somebody is kept as evidence.
+                // Keep a rejected message that was delivered, to report it as a phantom.
                 Ack::Refused => entry.missing == entry.receivers,
                 Ack::Unknown => true,
             };
@@ -220,7 +222,7 @@ impl Ledger {
     }
 }
 
-/// A set of small numbers; the first 64 need no memory of their own.
+/// A bit set that stores the first 64 bits inline.
 #[derive(Debug, Default)]
 pub(crate) struct Bits {
     low: u64,
@@ -236,7 +238,7 @@ impl Bits {
         word & (1 << (n % 64)) != 0
     }
 
-    /// Adds `n`; false when it was there.
+    /// Inserts `n`. Returns false if it was already present.
     pub(crate) fn set(&mut self, n: u32) -> bool {
         let word = match usize::try_from(n / 64).unwrap_or(usize::MAX) {
             0 => &mut self.low,
@@ -323,7 +325,7 @@ mod tests {
         ledger.answer(2, Ack::Refused);
         ledger.deliver(1, 0);
         ledger.deliver(3, 1);
-        // One has it, one was refused, and the last was not for it.
+        // It has received one message, one was rejected, and the last is not addressed to it.
         assert_eq!(ledger.excuse(|seq| (seq < 4).then_some(1)), (1, 1));
         assert_eq!((ledger.first, ledger.entries.len()), (3, 2));
         assert_eq!(ledger.rest(), Rest { unanswered: 2, ..Rest::default() });

@@ -1,4 +1,4 @@
-//! The line that a terminal shows while a run goes on: rate, p99, errors, time left.
+//! The terminal progress line: rate, p99, errors and remaining time.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -8,24 +8,24 @@ use std::time::Duration;
 use crate::report::{thousands, thousands_f};
 use crate::schedule::Window;
 
-/// How often the line changes, ns.
+/// In ns.
 const EVERY: u64 = 500_000_000;
 
-/// What the threads of a run have told so far.
+/// Aggregates and displays the progress of all threads.
 pub(crate) struct Live {
-    /// What is counted.
+    /// Name of the counted unit.
     unit: &'static str,
     threads: Vec<Slot>,
     phase: Mutex<Phase>,
     last: Mutex<(u64, Told)>,
 }
 
-/// Who tells: the number of a thread.
+/// The progress line and the index of the reporting thread.
 pub(crate) type Teller<'a> = Option<(&'a Live, usize)>;
 
 #[derive(Default)]
 struct Slot {
-    /// When the thread has to tell again, ns.
+    /// Time of the thread's next update, in ns.
     next: AtomicU64,
     told: Mutex<Told>,
 }
@@ -35,18 +35,18 @@ enum Phase {
     Load(Window),
 }
 
-/// How far a thread has come.
+/// The progress of one thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Told {
-    /// Connections, or what else is counted.
+    /// Completed connections or units of work.
     pub(crate) done: u64,
     pub(crate) errors: u64,
-    /// Lately, µs.
+    /// Recent p99 in µs.
     pub(crate) p99: u64,
 }
 
 impl Live {
-    /// If there is a terminal.
+    /// Returns `None` unless stderr is a terminal.
     pub(crate) fn of(threads: usize, connections: usize, unit: &'static str) -> Option<Live> {
         std::io::stderr().is_terminal().then(|| Live::new(threads, connections, unit))
     }
@@ -60,12 +60,12 @@ impl Live {
         }
     }
 
-    /// From now on there is load, then.
+    /// Switches to the load phase.
     pub(crate) fn begin(&self, window: Window) {
         *lock(&self.phase) = Phase::Load(window);
     }
 
-    /// A thread tells how far it is, twice a second at most; the first one writes the line.
+    /// Records a thread's progress at most twice per second. Thread 0 prints the line.
     pub(crate) fn tell(&self, thread: usize, now: u64, told: impl FnOnce() -> Told) {
         if self.take(thread, now, told) && thread == 0 {
             // The terminal may be gone.
@@ -82,7 +82,7 @@ impl Live {
         slot.is_some()
     }
 
-    /// What is to be seen now.
+    /// Formats the current line.
     fn line(&self, now: u64) -> String {
         let mut all = Told::default();
         for slot in &self.threads {
@@ -111,7 +111,7 @@ impl Live {
     }
 }
 
-/// Takes the line away, so that what follows begins on an empty one.
+/// Clears the line for subsequent output.
 impl Drop for Live {
     fn drop(&mut self) {
         if self.threads.iter().any(|slot| slot.next.load(Relaxed) > 0) {

@@ -1,7 +1,7 @@
-//! What the manager's first page takes and costs: its calls, made on schedule as a browser makes them, first
-//! while persons are only connected, then while they send. Before each, nobody looks for a phase: the difference
-//! is what the page costs the node. `/metrics` is asked in the same way: it reads what a sample of the
-//! manager's charts reads.
+//! The `manager` workload: latency and CPU cost of the overview page. Replays the browser's
+//! requests on schedule, first with idle users and then under load. The cost is the difference from
+//! a preceding baseline phase. `/metrics` is measured too, because it reads the same data as a
+//! sample for the manager's charts.
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +19,10 @@ use crate::schedule::{Schedule, Window};
 use crate::setup::speech;
 use crate::wire::Wire as _;
 
-/// Calls that are made one after another, by name.
+/// Names and paths of requests that are sent in sequence.
 type Calls = &'static [(&'static str, &'static str)];
 
-/// What a browser asks when somebody opens the page (`api/web/src/manager/pages/overview.tsx`).
+/// The requests of one page load (`api/web/src/manager/pages/overview.tsx`).
 const PAGE: Calls = &[
     ("overview", "/manager/overview"),
     ("nodes", "/cluster/simpleNodes"),
@@ -31,12 +31,12 @@ const PAGE: Calls = &[
 ];
 const METRICS: Calls = &[("/metrics", "/metrics")];
 
-/// Somebody who has logged in.
+/// A logged-in manager user.
 struct Visitor<'a> {
     args: &'a ManagerArgs,
     authority: String,
     login: String,
-    /// Moments are in ns since then.
+    /// Origin of all timestamps, which are in ns.
     clock: Instant,
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn manager(args: &ManagerArgs) -> anyhow::Result<Report> {
     report::manager(titles(args), settings(args), args, &dialled, &tally, &[idle, busy])
 }
 
-/// A phase in which persons send and these calls are made.
+/// Runs one phase with concurrent sends and manager requests.
 fn visit(
     persons: &Persons<'_>,
     visitor: &Visitor<'_>,
@@ -93,7 +93,7 @@ impl<'a> Visitor<'a> {
         Ok(Visitor { args, authority, login: login.to_owned(), clock })
     }
 
-    /// Makes the calls on schedule, over one connection. Those that are late wait for each other.
+    /// Sends the requests on schedule over one connection. Late requests queue.
     fn ask(&self, calls: Calls, window: Window) -> anyhow::Result<CallTimes> {
         let mut each = Vec::with_capacity(calls.len());
         for (name, _) in calls {
@@ -121,7 +121,7 @@ impl<'a> Visitor<'a> {
     }
 }
 
-/// What is measured, and how busy the node is.
+/// The report's title lines.
 fn titles(args: &ManagerArgs) -> [String; 2] {
     let ManagerArgs { common, pairs, manager, user, pages, rate, .. } = args;
     let Pairs { connections, size, .. } = pairs;

@@ -1,5 +1,4 @@
-//! What people do in the course of a day, as a file tells it: who is there, how often somebody does something, and the
-//! shares of what that is.
+//! Mix files of the `day` workload: user count, think time and the weight of each action.
 
 use std::time::Duration;
 
@@ -11,34 +10,33 @@ use serde::Deserialize;
 use crate::args::{Sizes, duration};
 use crate::layout::{Channel, Layout, Members, Routes};
 
-/// Mixes that come with the program.
 const INCLUDED: [(&str, &str); 3] = [
     ("support", include_str!("../mixes/support.toml")),
     ("office", include_str!("../mixes/office.toml")),
     ("live", include_str!("../mixes/live.toml")),
 ];
-/// Messages after which senders and channels come in the same order again, at least.
+/// Minimum number of messages before the sequence of senders and channels repeats.
 const DECK_SIZE: usize = 20_000;
 
-/// A mix.
+/// A parsed mix file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Mix {
-    /// People online.
+    /// Online users.
     pub(crate) users: usize,
-    /// Mean time from one thing that somebody does to the next.
+    /// Mean time between a user's actions.
     think: String,
-    /// Payload bytes, with shares.
+    /// Weighted payload sizes in bytes.
     #[serde(default = "usual_size")]
     size: String,
-    /// Messages to persons.
+    /// Direct messages.
     persons: Option<Persons>,
     /// Messages to groups.
     #[serde(default)]
     groups: Vec<Groups>,
-    /// Pages of a chat's history.
+    /// History page reads.
     history: Option<Reads>,
-    /// Lists of conversations.
+    /// Conversation list reads.
     conversations: Option<Reads>,
 }
 
@@ -46,7 +44,7 @@ pub(crate) struct Mix {
 #[serde(deny_unknown_fields)]
 struct Persons {
     share: u32,
-    /// To how many others somebody writes.
+    /// Recipients per user.
     contacts: usize,
 }
 
@@ -56,7 +54,7 @@ struct Groups {
     share: u32,
     count: usize,
     members: usize,
-    /// How many of them write; all when left out.
+    /// Number of members that send. Defaults to all.
     writers: Option<usize>,
 }
 
@@ -66,7 +64,7 @@ struct Reads {
     share: u32,
 }
 
-/// Things that all people together do in a second.
+/// Total actions per second.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Rates {
     pub(crate) messages: f64,
@@ -79,7 +77,7 @@ fn usual_size() -> String {
 }
 
 impl Mix {
-    /// The mix of that name, or in that file.
+    /// Loads a built-in mix by name, or a file by path.
     pub(crate) fn read(name: &str) -> anyhow::Result<Mix> {
         let included = INCLUDED.iter().find(|(known, _)| *known == name);
         let text = match included {
@@ -124,7 +122,7 @@ impl Mix {
         persons + self.groups.iter().map(|group| u64::from(group.share)).sum::<u64>()
     }
 
-    /// `speed`: so many times as much as the file says.
+    /// The mix's rates, multiplied by `speed`.
     pub(crate) fn rates(&self, speed: f64) -> anyhow::Result<Rates> {
         let share = |reads: Option<Reads>| reads.map_or(0, |reads| u64::from(reads.share));
         let (history, conversations) = (share(self.history), share(self.conversations));
@@ -138,7 +136,7 @@ impl Mix {
         })
     }
 
-    /// Who is there and who writes to whom, in the mix's shares. `name`: the first part of uids and channels.
+    /// Generates users, channels and weighted routes. `name` is the prefix of uids and channel IDs.
     pub(crate) fn layout(&self, name: &str, seed: u64) -> anyhow::Result<Layout> {
         let mut dice = ChaCha8Rng::seed_from_u64(seed);
         let mut draw = |count: usize| {
@@ -148,12 +146,12 @@ impl Mix {
         let uids: Vec<String> = (0..self.users).map(|i| format!("{name}-d{i}")).collect();
         let mut channels: Vec<Channel> =
             uids.iter().map(|uid| Channel::person(uid.clone(), true)).collect();
-        // Of each kind of group its share, its writers, and the number of its first channel.
+        // Each kind of group with the index of its first channel.
         let mut kinds = Vec::new();
         for (kind, group) in self.groups.iter().enumerate() {
             kinds.push((group, channels.len()));
             for place in 0..group.count {
-                // Members follow each other, from another one on in each group.
+                // Members are consecutive users, starting at a different offset in each group.
                 let first = place * self.users / group.count;
                 let mut members: Vec<usize> =
                     (first..first + group.members).map(|member| member % self.users).collect();
@@ -202,8 +200,8 @@ impl Mix {
     }
 }
 
-/// One of somebody's contacts, by its number. People with one contact are in pairs; others stand in a circle and know
-/// their neighbours on both sides.
+/// Returns one of the sender's contacts. With one contact, users form pairs; otherwise they form a
+/// ring with contacts on both sides.
 fn contact(sender: usize, number: usize, contacts: usize, users: usize) -> usize {
     if contacts == 1 {
         return if sender ^ 1 < users { sender ^ 1 } else { 0 };

@@ -1,6 +1,6 @@
-//! What calm users feel of a busy neighbour: persons in pairs who send at a fixed rate, first alone,
-//! then beside one disturbance. Both phases use the same connections; the disturbance has a thread of
-//! its own and is set up before the first phase, so that nothing but it tells the phases apart.
+//! The `neighbours` workload: noisy-neighbour latency. Pairs of users send at a fixed rate, first
+//! undisturbed and then during a disturbance. Both phases use the same connections, and the
+//! disturbance is set up on its own thread beforehand, so it is the only difference between them.
 
 mod calls;
 mod group;
@@ -21,24 +21,24 @@ use crate::schedule::Window;
 use crate::setup::speech;
 use crate::wire::Wire as _;
 
-/// From the end of the quiet phase to the disturbance, so that its thread is told in time.
+/// Delay between the phases, so that the disturbance thread is notified in time.
 const NOTICE: Duration = Duration::from_millis(50);
-/// By so much the disturbance's thread gives way to the calm clients', where both share a CPU: they are to feel the server,
-/// not the generator.
+/// Niceness of the disturbance thread. On a shared CPU, the measured latency must reflect the
+/// server, not the generator.
 const NICENESS: i32 = 19;
 
-/// What both threads know.
+/// State shared by both threads.
 struct Scene<'a> {
     args: &'a NeighboursArgs,
-    /// The calm clients.
+    /// The measured clients.
     persons: Persons<'a>,
 }
 
-/// How the disturbance's thread is told what to do. The calm clients are gone when `windows` ends.
+/// Synchronizes the disturbance thread. `windows` disconnects when the measured clients finish.
 struct Cue {
-    /// Told once, when everything is set up.
+    /// Signalled once setup is complete.
     ready: Sender<()>,
-    /// From when to when to disturb, ns.
+    /// Start and end of the disturbance, in ns.
     windows: Receiver<(u64, u64)>,
 }
 
@@ -54,16 +54,17 @@ pub(crate) fn neighbours(args: &NeighboursArgs) -> anyhow::Result<Report> {
         let calm = calm(&scene, &is_ready, tell);
         (calm, neighbour.join())
     });
-    // Each side ends early when the other fails: the neighbour without an error of its own.
+    // Each thread stops when the other fails. The neighbour then returns no error, so check it
+    // first.
     let neighbour = neighbour.map_err(|_| anyhow::anyhow!("a thread panicked"))??;
     let calm = calm?;
     let neighbour = neighbour.context("nothing was disturbed")?;
     report::neighbours(titles(args), settings(args), args, &calm, &neighbour)
 }
 
-/// The disturbance's thread. `None`: the calm clients were gone before it began.
+/// Runs the disturbance. Returns `None` if the measured clients stopped before it started.
 fn disturb(scene: &Scene<'_>, cue: Cue) -> anyhow::Result<Option<Neighbour>> {
-    // On Linux it is that of this thread, and of those that it starts.
+    // On Linux this affects only the calling thread and the threads it spawns.
     rustix::process::nice(NICENESS).context("give way to the calm clients")?;
     match scene.args.disturbance {
         Disturbance::Group => group::disturb(scene, &cue),
@@ -73,7 +74,7 @@ fn disturb(scene: &Scene<'_>, cue: Cue) -> anyhow::Result<Option<Neighbour>> {
     }
 }
 
-/// The calm clients, from their first dial to their last message. Takes `tell` along when it ends.
+/// Runs both phases of the measured clients. Drops `window_tx` on return.
 fn calm(
     scene: &Scene<'_>,
     is_ready: &Receiver<()>,
@@ -86,13 +87,13 @@ fn calm(
     let window = Window::new(engine.now(), args.pairs.warmup, args.pairs.duration);
     let quiet = persons.phase(&mut engine, 0, rate, window)?;
     let window = Window::new(engine.now() + nanos(NOTICE), Duration::ZERO, args.pairs.duration);
-    // An error means that the other thread has failed, which is told when it is joined.
+    // Fails only if the other thread failed, which is reported when it is joined.
     let _ = tell.send((window.begin, window.end));
     let disturbed = persons.phase(&mut engine, 1, rate, window)?;
     Ok(Calm { dialled, tally: engine.tally(), quiet, disturbed })
 }
 
-/// What is measured, and beside what.
+/// The report's title lines.
 fn titles(args: &NeighboursArgs) -> [String; 2] {
     let NeighboursArgs { pairs, calm_rate, members, uids, messages, .. } = args;
     let Pairs { connections, size, .. } = pairs;

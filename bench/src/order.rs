@@ -1,13 +1,13 @@
-//! What a connection has got of a channel, and from that whether the protocol allows a RECV to come again. A server repeats one
-//! when the RECVACK has not reached it for a while: a second at least, by any setting. So one that comes again sooner was
-//! doubled; and so was one that comes again after a PONG to a PING that had left behind its RECVACK.
+//! Checks delivery order and classifies duplicate RECVs. A server retransmits only after waiting at
+//! least one second for the RECVACK. A duplicate therefore violates the protocol if it arrives
+//! sooner, or after the PONG to a PING that was sent after the RECVACK.
 
-/// No server repeats a RECV sooner, ns.
+/// Minimum retransmission delay, in ns.
 const REPEAT_MIN: u64 = 1_000_000_000;
-/// By how much a moment of [`Seen`] may be off, ns.
+/// Time resolution of [`SeqTracker`], in ns.
 const SPAN: u64 = REPEAT_MIN / 2;
 
-/// One connection and one channel. Moments are in ns.
+/// The seqs that one connection has received from one channel. Times are in ns.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Seen {
     /// Highest seq.
@@ -17,28 +17,28 @@ pub(crate) struct Seen {
     since: u64,
 }
 
-/// What is known of a connection.
+/// Read and acknowledgement progress of a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Heard {
-    /// Since when something may have been waiting to be read.
+    /// Earliest time at which unread input may have arrived.
     pub(crate) unread_since: u64,
-    /// Until when the server has all RECVACKs.
+    /// The server has read all RECVACKs sent before this time.
     pub(crate) acked_until: u64,
 }
 
-/// What it means that a message has come again.
+/// The classification of a duplicate delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Again {
-    /// It has another seq: it was stored again.
+    /// The message was stored again with a new seq.
     Stored,
-    /// It was doubled on its way.
+    /// The protocol does not allow this duplicate.
     Doubled,
     /// The server may have missed the RECVACK.
     Repeated,
 }
 
 impl Seen {
-    /// A message has come for the first time. False: a later one was there before it.
+    /// Records a first delivery. Returns false if it is out of order.
     pub(crate) fn is_next(&mut self, seq: u32, now: u64) -> bool {
         if now >= self.since + SPAN {
             (self.before, self.since) = (self.top, now);
@@ -48,13 +48,13 @@ impl Seen {
         is_next
     }
 
-    /// A message has come that had come before.
+    /// Records and classifies a duplicate delivery.
     pub(crate) fn again(&mut self, seq: u32, now: u64, heard: Heard) -> Again {
         if seq > self.top {
             self.top = seq;
             return Again::Stored;
         }
-        // A generator that was away reads both at once.
+        // A stalled generator reads the original and the retransmission together.
         let was_away = now.saturating_sub(heard.unread_since) >= SPAN;
         let is_soon = seq > self.before && now < self.since + REPEAT_MIN && !was_away;
         let was_acked = seq <= self.before && self.since <= heard.acked_until;

@@ -1,4 +1,4 @@
-//! Persons in pairs who send to each other on schedule: phase after phase, over the same connections.
+//! Pairs of users that exchange messages in an open loop, reusing their connections across phases.
 
 use std::time::Instant;
 
@@ -17,16 +17,16 @@ use crate::run::dial;
 use crate::schedule::{Schedule, Window};
 use crate::setup::{prepare, profile, register, run_number};
 
-/// What all phases of a run share.
+/// State shared by all phases of a run.
 pub(crate) struct Persons<'a> {
     common: &'a Common,
     pub(crate) profile: Profile,
-    /// Moments are in ns since then.
+    /// Origin of all timestamps, which are in ns.
     pub(crate) clock: Instant,
-    /// Tells this run's messages, channels and users from all others.
+    /// Unique ID of this run, used in its messages, channels and uids.
     pub(crate) run: u64,
     pub(crate) uids: Vec<String>,
-    /// How long something may be missing after the last send of a phase, ns.
+    /// Timeout for outstanding messages after a phase's last send, in ns.
     drain: u64,
     live: Option<Live>,
 }
@@ -58,7 +58,7 @@ impl<'a> Persons<'a> {
         self.live.as_ref().map(|live| (live, 0))
     }
 
-    /// Sends so many messages a second, all persons together; `number` tells the phases of a run apart.
+    /// Sends a total of `rate` messages per second. `number` identifies the phase.
     pub(crate) fn phase(
         &self,
         engine: &mut Engine<'_>,

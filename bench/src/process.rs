@@ -1,4 +1,4 @@
-//! What processes cost: CPU time of all their threads, resident memory, bytes written to disks.
+//! Process resource usage: CPU time, resident memory and bytes written to disk.
 
 use std::fs;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::args::Common;
 use crate::disk::Asked;
 
-/// CPU time of a process so far, that of its ended threads included. `None`: no such process.
+/// Total CPU time of a process, including exited threads. `None` if it does not exist.
 pub(crate) fn cpu(pid: u32) -> Option<Duration> {
     let pid = Pid::from_raw(i32::try_from(pid).ok().filter(|pid| *pid > 0)?);
     let clock = clock_getcpuclockid(pid).ok()?;
@@ -30,25 +30,25 @@ pub(crate) fn resident(pid: u32) -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// Bytes that a process has had written to disks. `None`: there is none, or it is somebody else's.
+/// Bytes written to disk. `None` if the process does not exist or belongs to another user.
 fn written(pid: u32) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
     text.lines().find_map(|line| line.strip_prefix("write_bytes:"))?.trim().parse().ok()
 }
 
-/// CPU time of some processes and of the generator, for differences.
+/// A snapshot of server and generator resource usage.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Usage {
-    /// Each process, in the order asked for.
+    /// CPU time of each process, in `--pid` order.
     pub(crate) cpu: Vec<Option<Duration>>,
     /// Each process's memory.
     pub(crate) resident: Vec<Option<u64>>,
-    /// What each process has written.
+    /// Bytes written by each process.
     pub(crate) written: Vec<Option<u64>>,
-    /// What the server says of its disk.
+    /// Disk counters from the server's metrics.
     #[serde(skip)]
     pub(crate) asked: Asked,
-    /// The generator.
+    /// The generator's CPU time.
     pub(crate) own: Duration,
 }
 
@@ -64,7 +64,7 @@ impl Usage {
         }
     }
 
-    /// What all processes have written, if that is known of each.
+    /// Total bytes written, if known for every process.
     pub(crate) fn written(&self) -> Option<u64> {
         let all = self.written.iter().copied().sum::<Option<u64>>();
         all.filter(|_| !self.written.is_empty())

@@ -1,4 +1,4 @@
-//! The result, for people and for programs.
+//! Builds the text and JSON reports of a run.
 
 mod costs;
 mod day;
@@ -27,17 +27,17 @@ pub(crate) use manager::{CallTimes, Loaded, Visit, manager};
 pub(crate) use neighbours::{Called, Calm, Neighbour, Phase, neighbours};
 pub(crate) use timed::{Timed, timed};
 
-/// A finished run: lines to print, the same as JSON, and what was wrong.
+/// The result of a run.
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) lines: Vec<String>,
     pub(crate) json: Value,
-    /// Broken promises; none: the run passed.
+    /// Violated guarantees. Empty if the run passed.
     pub(crate) failures: Vec<String>,
 }
 
 impl Report {
-    /// Adds something to the JSON.
+    /// Adds a top-level JSON field.
     pub(crate) fn add(&mut self, name: &str, value: Value) {
         if let Some(members) = self.json.as_object_mut() {
             members.insert(name.to_owned(), value);
@@ -57,29 +57,29 @@ impl Display for Report {
     }
 }
 
-/// What a chat run has measured.
+/// The measurements of a messaging workload.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Measured {
     pub(crate) counts: Counts,
     pub(crate) tally: Tally,
     pub(crate) dialled: Dialled,
-    /// Between the two usages.
+    /// Time between `before` and `after`.
     pub(crate) elapsed: Duration,
     pub(crate) before: Usage,
     pub(crate) after: Usage,
     pub(crate) proof: Proof,
-    /// Where there were several.
+    /// One entry per agent in a distributed run.
     pub(crate) generators: Vec<Generator>,
 }
 
 impl Measured {
-    /// Processors that generators kept busy.
+    /// CPU cores used by the generators.
     pub(crate) fn own_cores(&self) -> f64 {
         let own = self.after.own.saturating_sub(self.before.own);
         own.as_secs_f64() / self.elapsed.as_secs_f64().max(1e-9)
     }
 
-    /// Adds what another generator has measured at the same time.
+    /// Merges the concurrent measurement of another generator.
     pub(crate) fn merge(&mut self, other: Measured) -> anyhow::Result<()> {
         self.counts.merge(&other.counts)?;
         self.tally = add(self.tally, other.tally);
@@ -92,10 +92,10 @@ impl Measured {
     }
 }
 
-/// A label and what one unit of work is.
+/// The unit of work by which costs are divided.
 pub(crate) struct Unit {
     pub(crate) name: &'static str,
-    /// How many were done within the window.
+    /// Units completed within the window.
     pub(crate) count: u64,
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn chat(
     lines.push(generator);
     let mut limit = limit(measured.own_cores(), common.threads, counts);
     if !generators.is_empty() {
-        // Each has told by itself whether it could do no more.
+        // Each agent has determined whether it was saturated.
         let limits = generators.iter().filter(|own| own.limit.is_some());
         let names: Vec<_> = limits.map(|own| own.name.as_str()).collect();
         limit = (!names.is_empty()).then(|| {
@@ -177,11 +177,11 @@ pub(crate) fn chat(
     Report { lines, json, failures }
 }
 
-/// Says so when fewer messages were answered than an open loop had to send.
+/// Warns if an open loop's acknowledged rate fell short of its target.
 fn behind(rate: Option<f64>, elapsed: Duration, acked: u64) -> Option<String> {
     let rate = rate?;
     let due = rate * elapsed.as_secs_f64();
-    // Moments that are drawn are about as many as that, give or take the root.
+    // With Poisson arrivals, the count's standard deviation is its square root.
     let is_behind = due - acked as f64 > (0.02 * due).max(4.0 * due.sqrt());
     is_behind.then(|| {
         let rate = thousands_f(rate);
@@ -189,7 +189,7 @@ fn behind(rate: Option<f64>, elapsed: Duration, acked: u64) -> Option<String> {
     })
 }
 
-/// Why the generator, and not the server, may be what bounds a result.
+/// The reason the generator, rather than the server, may be the bottleneck.
 pub(crate) fn limit(cores: f64, threads: usize, counts: &Counts) -> Option<String> {
     if cores > 0.9 * threads as f64 {
         return Some("it was busy all the time: it may be what bounds this result".to_owned());
@@ -200,7 +200,7 @@ pub(crate) fn limit(cores: f64, threads: usize, counts: &Counts) -> Option<Strin
     is_late.then(|| format!("it sent {late:.1} ms late (p99): most of the latency is its own"))
 }
 
-/// What was sent and what became of it.
+/// Summarizes message outcomes.
 fn check(label: &str, counts: &Counts, tally: &Tally) -> [String; 2] {
     let rest = &counts.rest;
     let refused: u64 = counts.refused.values().sum();
@@ -251,7 +251,7 @@ fn check_json(counts: &Counts, tally: &Tally) -> Value {
     })
 }
 
-/// What of a chat run breaks a promise.
+/// Lists the guarantees that a messaging run violated.
 fn verdict(counts: &Counts, tally: &Tally, promises: Promises) -> Vec<String> {
     let Promises { strict, unordered } = promises;
     let rest = &counts.rest;
@@ -279,7 +279,7 @@ fn verdict(counts: &Counts, tally: &Tally, promises: Promises) -> Vec<String> {
         .collect()
 }
 
-/// What an idle run has measured.
+/// The measurements of the `idle` workload.
 pub(crate) struct Idled {
     pub(crate) dialled: Dialled,
     pub(crate) connections: usize,
@@ -365,12 +365,12 @@ pub(crate) fn idle(title: String, settings: Value, common: &Common, idled: &Idle
     Report { lines, json, failures }
 }
 
-/// What a run of HTTP requests has measured.
+/// The measurements of the `requests` workload.
 pub(crate) struct Requested {
     pub(crate) latency: Summary,
-    /// Of the answers' bodies.
+    /// Total size of the response bodies.
     pub(crate) bytes: u64,
-    /// Between the two usages.
+    /// Time between `before` and `after`.
     pub(crate) elapsed: Duration,
     pub(crate) before: Usage,
     pub(crate) after: Usage,
@@ -439,7 +439,7 @@ fn connect_json(dialled: &Dialled) -> Value {
     })
 }
 
-/// Adds up what the threads have dialled at the same time.
+/// Merges the connection statistics of concurrent threads.
 pub(crate) fn join_dialled(parts: &[Dialled]) -> anyhow::Result<Dialled> {
     let mut all = Dialled { took: Duration::ZERO, latency: Latency::new()?, again: 0 };
     for part in parts {
@@ -497,7 +497,7 @@ pub(crate) fn thousands(n: u64) -> String {
     text
 }
 
-/// A figure with as many digits as say something.
+/// Formats a number with a precision suited to its magnitude.
 pub(crate) fn number(n: f64) -> String {
     match n {
         n if n < 0.0 => format!("-{}", number(-n)),

@@ -1,4 +1,4 @@
-//! HTTP requests of a back end: a number of connections, each with one request under way.
+//! The `requests` workload: closed-loop HTTP API requests, one in flight per connection.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -19,19 +19,19 @@ use crate::report::{self, Report, Requested};
 use crate::schedule::Window;
 use crate::setup::{api, make_group, prepare, run_number, spread};
 
-/// The largest answer, in bytes.
+/// Maximum response size in bytes.
 const RESPONSE_SIZE_MAX: usize = 64 << 20;
-/// What a connection reads at once, at first; longer answers are read whole.
+/// Initial size of the read buffer, which grows for larger responses.
 const READ_SIZE: usize = 64 << 10;
 /// Stored messages of each channel that is read.
 const HISTORY_COUNT: usize = 60;
-/// Messages of a page.
+/// Messages per page.
 const PAGE_COUNT: usize = 50;
 
-/// One connection that stays, with the memory of its requests and answers.
+/// A keep-alive HTTP connection with reusable buffers.
 pub(crate) struct Connection {
     socket: TcpStream,
-    /// What stands in every request after its path.
+    /// Headers sent with every request.
     headers: String,
     request: Vec<u8>,
     received: Vec<u8>,
@@ -45,12 +45,12 @@ pub(crate) struct StatusError {
     pub(crate) status: u16,
 }
 
-/// What one connection asks over and over.
+/// The request that one connection repeats.
 struct Question {
     path: &'static str,
-    /// The body, in pieces: between them stands a number that differs each time.
+    /// Body fragments, joined by a unique ID for each request.
     body: Vec<String>,
-    /// What a right answer holds.
+    /// A substring of every valid response.
     wanted: &'static str,
 }
 
@@ -147,7 +147,7 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
     Ok(report::requests(title, settings, common, &requested))
 }
 
-/// Users with so many conversations each, one message in each.
+/// Creates users with `channels` conversations of one message each.
 fn conversations(
     common: &Common,
     connections: usize,
@@ -174,7 +174,7 @@ fn conversations(
     Ok(uids.into_iter().map(question).collect())
 }
 
-/// Channels with so many messages, of which a page is read.
+/// Populates channels whose history is then read.
 fn histories(
     common: &Common,
     connections: usize,
@@ -202,7 +202,7 @@ fn histories(
     Ok(groups.into_iter().map(question).collect())
 }
 
-/// Messages from one person to another.
+/// Direct messages within fixed pairs.
 fn sends(common: &Common, connections: usize, size: usize, run: u64) -> Vec<Question> {
     let payload = payload(size);
     let question = |i: usize| {
@@ -221,7 +221,7 @@ fn sends(common: &Common, connections: usize, size: usize, run: u64) -> Vec<Ques
     (0..connections).map(question).collect()
 }
 
-/// Messages of people who have never written, to people to whom nobody has.
+/// Direct messages that each have a new sender and a new recipient.
 fn firsts(common: &Common, connections: usize, size: usize) -> Vec<Question> {
     let (prefix, payload) = (&common.prefix, payload(size));
     let question = |_| Question {
@@ -236,7 +236,7 @@ fn firsts(common: &Common, connections: usize, size: usize) -> Vec<Question> {
     (0..connections).map(question).collect()
 }
 
-/// Users who have missed commands, and read them without saying that they have.
+/// Creates users with missed command messages, which are fetched but never acknowledged.
 fn commands(
     common: &Common,
     connections: usize,
@@ -259,7 +259,7 @@ fn commands(
     Ok(uids.into_iter().map(question).collect())
 }
 
-/// Stores a message in a channel of that id and type.
+/// Stores a message in the channel with this ID and type.
 fn send(api: &Api, channel: (&str, u8), size: usize) -> anyhow::Result<()> {
     send_with(api, &json!({ "red_dot": 1 }), channel, size)
 }
@@ -280,7 +280,7 @@ fn send_with(
     api.post("/message/send", &body).context("store a message")
 }
 
-/// Base64 of about so many bytes.
+/// A base64 payload that decodes to about `size` bytes.
 pub(crate) fn payload(size: usize) -> String {
     "eHh4".repeat(size.div_ceil(3).max(1))
 }
@@ -291,12 +291,12 @@ impl Connection {
         Self::with_proof(authority, &proof)
     }
 
-    /// With the token of a manager's log-in.
+    /// Opens a connection that uses a manager's bearer token.
     pub(crate) fn of_manager(authority: &str, login: &str) -> anyhow::Result<Self> {
         Self::with_proof(authority, &format!("Authorization: Bearer {login}\r\n"))
     }
 
-    /// `proof`: a header that says who asks, if any.
+    /// `auth_header` is a complete header line, or empty.
     fn with_proof(authority: &str, proof: &str) -> anyhow::Result<Self> {
         let socket = crate::http::connect(authority)?;
         socket.set_nodelay(true)?;
@@ -305,7 +305,7 @@ impl Connection {
         Ok(Self { socket, headers, request: Vec::new(), received: vec![0; READ_SIZE] })
     }
 
-    /// The body of an answer with status 200. Asks with POST if there is a body.
+    /// Sends a GET, or a POST if `body` is not empty. Returns the body of a 200 response.
     pub(crate) fn ask(&mut self, path: &str, body: &str) -> anyhow::Result<&[u8]> {
         let Self { socket, headers, request, received } = self;
         request.clear();
@@ -348,10 +348,11 @@ impl Connection {
     }
 }
 
-/// How an answer ends that comes in chunks; JSON holds no such bytes.
+/// The terminator of a chunked response. It cannot occur in JSON.
 const LAST_CHUNK: &[u8] = b"\r\n0\r\n\r\n";
 
-/// Status, place and size of the body, if the head is whole. No size: it comes in chunks.
+/// Returns the status, body offset and body size once the head is complete. The size is `None` for
+/// a chunked body.
 fn head_of(received: &[u8]) -> anyhow::Result<Option<(u16, usize, Option<usize>)>> {
     let Some(place) = memmem::find(received, b"\r\n\r\n") else {
         return Ok(None);

@@ -1,11 +1,11 @@
-//! Equal runs, one after another: how much their figures differ is the noise that any other difference has to exceed.
+//! Repeats a run. The spread between rounds is the noise that a significant change must exceed.
 
 use serde_json::{Value, json};
 
 use crate::figures::{self, Figure};
 use crate::report::{Report, number};
 
-/// Runs so often and puts the reports together. The whole report of several is that of the middle one.
+/// Runs `count` rounds and merges their reports. The detailed report is that of the median round.
 pub(crate) fn rounds(
     count: usize,
     mut run: impl FnMut() -> anyhow::Result<Report>,
@@ -49,8 +49,8 @@ fn join(reports: Vec<Report>) -> anyhow::Result<Report> {
     Ok(report)
 }
 
-/// The round whose headline is the median, or just below. A rate that was asked for is the same in all rounds, and so
-/// another figure has to tell them apart.
+/// The round with the lower median of a headline metric. Prefers a metric that varies, because a
+/// fixed rate is the same in every round.
 fn middle(figures: &[Figure]) -> usize {
     let headlines = || figures.iter().filter(|figure| is_headline(figure));
     let figure = headlines().find(|figure| figure.spread().noise() >= 1.0);
@@ -60,7 +60,7 @@ fn middle(figures: &[Figure]) -> usize {
     places.get((places.len().max(1) - 1) / 2).map_or(0, |place| place.0)
 }
 
-/// Whether a figure is one of those that a run is made for.
+/// Whether a metric is a primary result: a rate or a p99.
 fn is_headline(figure: &Figure) -> bool {
     figure.name.ends_with("p99_us") || figure.kind.unit == "/s"
 }
@@ -71,7 +71,7 @@ fn line(figure: &Figure) -> String {
     format!("  {:<32} {:<26} {range}", figure.label, figure.told())
 }
 
-/// The first figures of a run, for those who wait for the next.
+/// A one-line summary printed after each round.
 fn brief(json: &Value) -> String {
     let figures = Figure::of(&[json]);
     let told = figures.iter().filter(|figure| is_headline(figure)).take(5);

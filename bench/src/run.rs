@@ -1,4 +1,4 @@
-//! From arguments to a report: sets a workload up, spreads it over threads, measures, gives a verdict.
+//! The `send` and `fanout` workloads, and the multi-threaded runner shared by messaging workloads.
 
 use std::sync::{Barrier, OnceLock};
 use std::time::Instant;
@@ -26,11 +26,11 @@ use crate::setup::{
 use crate::speaker::Speech;
 use crate::wire::Wire as _;
 
-/// A load of messages that is ready to be put on.
+/// A messaging workload that is ready to run.
 pub(crate) struct Plan {
     title: String,
     settings: Value,
-    /// Whether each delivery counts, and not each send.
+    /// Whether the unit of work is a delivery rather than a send.
     counts_deliveries: bool,
     /// One per thread.
     pub(crate) layouts: Vec<Layout>,
@@ -39,7 +39,7 @@ pub(crate) struct Plan {
     pub(crate) until: Until,
 }
 
-/// Runs `send` or `fanout`, here or on agents.
+/// Runs `send` or `fanout`, locally or on agents.
 pub(crate) fn messages(workload: &Workload, cues: &Cues<'_>) -> anyhow::Result<Report> {
     let plan = Plan::of(workload)?;
     let common = workload.common();
@@ -74,7 +74,7 @@ impl Plan {
         }
     }
 
-    /// Persons in pairs.
+    /// Pairs of users.
     fn send(args: &SendArgs) -> anyhow::Result<Plan> {
         let SendArgs { common, load, connections, in_flight, offline } = args;
         let n = *connections;
@@ -160,7 +160,7 @@ impl Plan {
     }
 }
 
-/// The clients of one thread, connected.
+/// Connects the clients of one thread.
 pub(crate) fn dial<'a>(
     common: &Common,
     profile: &'a Profile,
@@ -171,7 +171,7 @@ pub(crate) fn dial<'a>(
     dial_while(common, profile, clock, uids, (live, &|| true))
 }
 
-/// The same as long as that is so.
+/// Like [`dial`], but aborts when `should_continue` returns false.
 fn dial_while<'a>(
     common: &Common,
     profile: &'a Profile,
@@ -186,25 +186,25 @@ fn dial_while<'a>(
     Ok((engine, dialled))
 }
 
-/// Who else has a part in a run.
+/// Callbacks that observe and control a run.
 pub(crate) struct Cues<'a> {
-    /// Is asked while connections are made: whether that goes on.
+    /// Polled while connecting. Returning false aborts the run.
     pub(crate) goes_on: &'a (dyn Fn() -> bool + Sync),
-    /// Is told when all are connected, and the load begins when it comes back.
+    /// Called once all clients are connected. The load starts when it returns.
     pub(crate) connected: &'a (dyn Fn() -> anyhow::Result<()> + Sync),
-    /// Is told when the load begins: since when moments count, and the window.
+    /// Called when the load starts, with the clock origin and the window.
     pub(crate) begun: &'a (dyn Fn(Instant, Window) + Sync),
-    /// Watches each thread, and may end its part.
+    /// Observes each thread and can stop it.
     pub(crate) heed: Heed<'a>,
 }
 
 impl Cues<'_> {
-    /// Nobody.
+    /// No callbacks.
     pub(crate) const NONE: Cues<'static> =
         Cues { goes_on: &|| true, connected: &|| Ok(()), begun: &|_, _| (), heed: None };
 }
 
-/// Runs layouts, one per thread, and puts together what they have measured.
+/// Runs one layout per thread and merges the measurements.
 pub(crate) fn chat(
     common: &Common,
     load: &Load,
@@ -219,7 +219,7 @@ pub(crate) fn chat(
         for group in layout.channels.iter().filter(|one| matches!(one.members, Members::All)) {
             match common.target.speech {
                 Speech::Im => make_group(&api(common), &group.id, &layout.uids)?,
-                // Who subscribes is a member.
+                // Subscribing is enough to join.
                 Speech::Nats | Speech::Centrifugo => group.id.clone_into(&mut profile.channel),
             }
         }

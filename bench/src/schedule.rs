@@ -1,5 +1,5 @@
-//! The open loop's schedule: moments at which messages are due, fixed beforehand, so that a server that
-//! stalls cannot make its own load lighter (coordinated omission).
+//! The open loop's schedule. Send times are fixed in advance, so a stalled server cannot reduce its
+//! own load (coordinated omission).
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::args::Arrivals;
 /// The interval of batched arrivals, ns.
 const BATCH_INTERVAL: u64 = 20_000_000;
 
-/// When a phase sends, and from when on it measures, ns.
+/// A phase sends from `start` and measures from `begin`, both until `end`. Times are in ns.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
     pub(crate) start: u64,
@@ -20,19 +20,19 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// Measures for that long after the warm-up.
+    /// Measures for `duration` after the warm-up.
     pub(crate) fn new(start: u64, warmup: Duration, duration: Duration) -> Window {
         let begin = start + crate::engine::nanos(warmup);
         Window { start, begin, end: begin + crate::engine::nanos(duration) }
     }
 
-    /// Whether a moment is within the measuring time.
+    /// Whether a time is within the measurement window.
     pub(crate) fn has(&self, at: u64) -> bool {
         (self.begin..self.end).contains(&at)
     }
 }
 
-/// Moments in ns.
+/// A sequence of send times in ns.
 #[derive(Clone, Debug)]
 pub(crate) struct Schedule {
     start: u64,
@@ -40,9 +40,10 @@ pub(crate) struct Schedule {
     gap: f64,
     /// Offsets are rounded down to a multiple of this.
     step: u64,
-    /// Offset of the next one from `start`.
+    /// Offset of the next send from `start`.
     offset: f64,
-    /// Place of the next one, for uniform gaps: multiplied, so that errors do not add up.
+    /// Index of the next send. Uniform offsets are multiples of it, so rounding errors do not
+    /// accumulate.
     place: u64,
     dice: Option<Box<ChaCha8Rng>>,
 }
@@ -61,13 +62,13 @@ impl Schedule {
         schedule
     }
 
-    /// When the next one is due; `None` after the last.
+    /// The next send time, or `None` after the last.
     pub(crate) fn next(&self) -> Option<u64> {
         let at = self.start.saturating_add(nanos(self.offset) / self.step * self.step);
         (at < self.end).then_some(at)
     }
 
-    /// Takes the next one if it is due.
+    /// Consumes the next send time if it is due.
     pub(crate) fn take(&mut self, now: u64) -> Option<u64> {
         let due = self.next().filter(|due| *due <= now)?;
         self.advance();
@@ -108,7 +109,7 @@ mod tests {
         assert_eq!(schedule.take(999), None);
         assert_eq!(schedule.take(1_000), Some(1_000));
         assert_eq!(schedule.take(1_000), None);
-        // The taker was away for a second and a half: what became due is still due, at its moment.
+        // After a 1.5 s stall, overdue sends keep their original times.
         let late: Vec<u64> = std::iter::from_fn(|| schedule.take(1_500_001_000)).collect();
         assert_eq!(late, [333_334_333, 666_667_666, 1_000_001_000, 1_333_334_333]);
         let rest: Vec<u64> = std::iter::from_fn(|| schedule.take(u64::MAX)).collect();

@@ -1,4 +1,4 @@
-//! How a run went over time: rates and latencies of equal intervals.
+//! Time series of a run: rates and latencies per interval.
 
 use std::time::Duration;
 
@@ -6,33 +6,33 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// Intervals that one run has at most.
+/// Maximum number of intervals per run.
 const INTERVALS_MAX: u64 = 120;
-/// Lengths that an interval may have, ms.
+/// Candidate interval widths in ms.
 const WIDTHS: [u64; 12] =
     [100, 200, 500, 1_000, 2_000, 5_000, 10_000, 30_000, 60_000, 300_000, 900_000, 3_600_000];
-/// Longest latency told apart, µs.
+/// Larger latencies are clamped.
 const LONGEST_US: u64 = 3_600_000_000;
 
-/// The measuring time in intervals.
+/// The measurement window, divided into intervals.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Series {
-    /// ns.
+    /// In ns.
     begin: u64,
-    /// ns. Sending may have ended before it was to.
+    /// In ns. Earlier than planned if sending stopped early.
     end: u64,
-    /// ns.
+    /// In ns.
     width: u64,
     intervals: Vec<Interval>,
 }
 
-/// What happened in one interval.
+/// The counters of one interval.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Interval {
     acked: u64,
     delivered: u64,
     errors: u64,
-    /// From the intended moment to SENDACK, µs, of messages intended in this interval.
+    /// Scheduled time to SENDACK in µs, for messages scheduled in this interval.
     #[serde(with = "buckets")]
     latency: Option<Histogram<u32>>,
 }
@@ -47,13 +47,13 @@ impl Series {
         Series { begin, end, width, intervals: vec![Interval::default(); count] }
     }
 
-    /// Counts moments from its own beginning, as those of other clocks do.
+    /// Shifts the series to start at zero, so that series from different clocks can be merged.
     pub(crate) fn rebase(&mut self) {
         self.end = self.end.saturating_sub(self.begin);
         self.begin = 0;
     }
 
-    /// Nothing was sent from then on.
+    /// Ends the series when sending stopped.
     pub(crate) fn cut(&mut self, end: u64) {
         self.end = self.end.min(end);
     }
@@ -63,7 +63,7 @@ impl Series {
         self.intervals.get_mut(usize::try_from(place).ok()?)
     }
 
-    /// A SENDACK with success came at `now` for a message intended at `intended`.
+    /// Records a successful SENDACK at `now` for a message scheduled at `intended`.
     pub(crate) fn acked(&mut self, now: u64, intended: u64) {
         if let Some(interval) = self.at(now) {
             interval.acked += 1;
@@ -71,7 +71,7 @@ impl Series {
         self.took(intended, now.saturating_sub(intended));
     }
 
-    /// What a message intended then took, ns.
+    /// Records a latency in ns in the interval where the message was scheduled.
     pub(crate) fn took(&mut self, intended: u64, latency: u64) {
         let Some(interval) = self.at(intended) else { return };
         if interval.latency.is_none() {
@@ -88,7 +88,7 @@ impl Series {
         }
     }
 
-    /// A refusal or a lost connection.
+    /// Records a rejection or a lost connection.
     pub(crate) fn failed(&mut self, now: u64) {
         if let Some(interval) = self.at(now) {
             interval.errors += 1;
@@ -103,7 +103,7 @@ impl Series {
         last.map_or(0, |latency| latency.value_at_quantile(0.99))
     }
 
-    /// Adds that of another thread, which had the same measuring time.
+    /// Merges the series of another thread with the same window.
     pub(crate) fn merge(&mut self, other: &Series) -> anyhow::Result<()> {
         if self.intervals.is_empty() {
             self.clone_from(other);
@@ -149,7 +149,7 @@ impl Series {
     }
 }
 
-/// An interval's histogram as the buckets that hold something.
+/// Serializes a histogram as its non-empty buckets.
 mod buckets {
     use hdrhistogram::Histogram;
     use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};

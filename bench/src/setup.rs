@@ -1,4 +1,4 @@
-//! What a run needs before its first connection: processors, file descriptors, users, keys, payload.
+//! Setup before the first connection: CPU affinity, file limit, users, keys and payloads.
 
 use std::net::ToSocketAddrs;
 
@@ -18,9 +18,9 @@ use crate::http::Api;
 use crate::socket::{Peer, believed, tls};
 use crate::speaker::Speech;
 
-/// Key pairs of a run.
+/// Key pairs per run.
 const KEYS: usize = 16;
-/// Uids in one request when a group is made.
+/// Uids per request when creating a group.
 const MEMBERS_AT_A_TIME: usize = 5_000;
 
 /// Pins the process, raises its file limit, waits for the server.
@@ -52,7 +52,7 @@ pub(crate) fn api(common: &Common) -> Api {
     Api::trusting(tls, common.http(), token)
 }
 
-/// A group with these members.
+/// Creates a group channel with these members.
 pub(crate) fn make_group(api: &Api, channel: &str, uids: &[String]) -> anyhow::Result<()> {
     make_channel(api, channel, 2, uids)
 }
@@ -72,7 +72,7 @@ pub(crate) fn make_channel(
     Ok(())
 }
 
-/// Stores the token of every user, if asked to.
+/// Registers the token for every user if `--register` is set.
 pub(crate) fn register<'a>(
     common: &Common,
     uids: impl Iterator<Item = &'a String>,
@@ -90,7 +90,7 @@ pub(crate) fn register<'a>(
     Ok(())
 }
 
-/// What all clients share. `agrees`: they will send or check, so they need ciphers.
+/// Builds the shared client configuration. Clients that send or verify messages need a cipher.
 pub(crate) fn profile(common: &Common, sizes: &Sizes, agrees: bool) -> anyhow::Result<Profile> {
     let mut dice = ChaCha8Rng::seed_from_u64(common.seed);
     let mut keys = Vec::with_capacity(KEYS);
@@ -119,7 +119,7 @@ pub(crate) fn profile(common: &Common, sizes: &Sizes, agrees: bool) -> anyhow::R
     })
 }
 
-/// A text message of that size, as SDKs send them; random letters where it is too short for one.
+/// An SDK-style text message of `size` bytes, or random letters if its JSON envelope does not fit.
 fn payload(size: usize, dice: &mut ChaCha8Rng) -> Vec<u8> {
     const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz      ";
     const FRONT: &[u8] = b"{\"type\":1,\"content\":\"";
@@ -137,7 +137,7 @@ fn payload(size: usize, dice: &mut ChaCha8Rng) -> Vec<u8> {
     payload
 }
 
-/// An address of every node.
+/// Resolves one address per node.
 pub(crate) fn resolve(common: &Common) -> anyhow::Result<Vec<Peer>> {
     let one = |authority: &String| -> anyhow::Result<Peer> {
         let list = authority.to_socket_addrs().with_context(|| format!("resolve {authority}"));
@@ -148,14 +148,14 @@ pub(crate) fn resolve(common: &Common) -> anyhow::Result<Vec<Peer>> {
     common.target.authorities.iter().map(one).collect()
 }
 
-/// A number that no other run has: a server that knows repeated messages must not know ours.
+/// A unique run ID, so that the server does not deduplicate messages against an earlier run.
 pub(crate) fn run_number(seed: u64) -> u64 {
     let clock = u64::try_from(crate::unix_ms()).unwrap_or(0);
     let process = u64::from(std::process::id());
     ChaCha8Rng::seed_from_u64(seed ^ (clock << 20) ^ process).next_u64()
 }
 
-/// How connections are shared out: whole groups of `unit`, as even as can be.
+/// An even division of connections among threads, in multiples of `unit`.
 pub(crate) struct Shares(Vec<(usize, usize)>);
 
 impl Shares {
@@ -178,7 +178,7 @@ impl Shares {
     }
 }
 
-/// Runs `work` on one thread per item; a single item on this thread.
+/// Runs `work` on one thread per item. A single item runs on the calling thread.
 pub(crate) fn spread<T: Sync, R: Send>(
     items: &[T],
     work: impl Fn(usize, &T) -> anyhow::Result<R> + Sync,

@@ -1,5 +1,5 @@
-//! A server with a clock of its own, whose delays, losses and reorderings are known to the nanosecond: what the bench
-//! says of it has to be that.
+//! A simulated server with a virtual clock. Its delays, losses and reorderings are exact, so tests
+//! can check the generator's measurements against them.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -11,16 +11,16 @@ use crate::wire::{Post, Wire};
 pub(crate) const MS: u64 = 1_000_000;
 pub(crate) const S: u64 = 1_000 * MS;
 
-/// How the server behaves. A rule for "each n-th" message is off at 0.
+/// Injected delays and faults. An `*_each` field applies to every Nth message; 0 disables it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ways {
-    /// Time that each message takes, one after another; ns.
+    /// Service time per message in ns. Messages are processed serially.
     pub(crate) service: u64,
-    /// From there to SENDACK, ns.
+    /// Delay from service to SENDACK, in ns.
     pub(crate) ack_delay: u64,
-    /// From there to RECV, ns.
+    /// Delay from service to RECV, in ns.
     pub(crate) recv_delay: u64,
-    /// It does nothing from the first moment to the second, ns.
+    /// Start and end of a stall, in ns.
     pub(crate) stall: (u64, u64),
     /// Acknowledged and never delivered.
     pub(crate) lose_each: u64,
@@ -28,29 +28,29 @@ pub(crate) struct Ways {
     pub(crate) repeat_each: u64,
     /// Stored and delivered twice, with two seqs.
     pub(crate) double_each: u64,
-    /// Delivered after the next one, by so many ns.
+    /// Delayed by `swap_delay` ns, so that it arrives after the next message.
     pub(crate) swap_each: u64,
     pub(crate) swap_delay: u64,
-    /// Refused with reason 22.
+    /// Rejected with reason 22.
     pub(crate) refuse_each: u64,
-    /// Neither answered nor delivered.
+    /// Neither acknowledged nor delivered.
     pub(crate) ignore_each: u64,
-    /// It does not read the first connection between these times, ns.
+    /// The first connection is not read between these times, in ns.
     pub(crate) blocks_first: (u64, u64),
-    /// It ends the last connection then, ns.
+    /// The last connection is closed at this time, in ns.
     pub(crate) ends_last: u64,
 }
 
-/// Connections to that server: each person `p0`, `p1` … is the connection with that number.
+/// Connections to the simulated server. User `pN` has connection N.
 pub(crate) struct Simulated {
     ways: Ways,
     people: usize,
     clock: u64,
-    /// When the server has done what it has taken.
+    /// Time at which the server's queue is empty.
     free: u64,
     messages: u64,
     seq: u32,
-    /// By moment and order of their making.
+    /// Ordered by time, then by creation.
     events: BinaryHeap<Reverse<(u64, u64, Event)>>,
     made: u64,
 }
@@ -185,7 +185,7 @@ mod tests {
 
     const WINDOW: Window = Window { start: 0, begin: S, end: 11 * S };
 
-    /// Two persons who write to each other; ten seconds are measured.
+    /// Two users exchange messages; ten seconds are measured.
     fn run(ways: Ways, pace: Pace) -> Counts {
         let uids = ["p0", "p1"].map(str::to_owned).to_vec();
         let channels = ["p1", "p0"].map(|id| Channel::person(id.to_owned(), true)).to_vec();
@@ -275,7 +275,8 @@ mod tests {
         let counts = each(Ways { double_each: 100, ..Ways::default() });
         assert_eq!((counts.duplicates, counts.stored_again, counts.disordered), (110, 110, 0));
         assert_eq!(counts.doubled, 0);
-        // Each fifth of a person's messages comes 3 ms late, and the next one after 2 ms. The very last has no next one.
+        // Every fifth message of one user is 3 ms late, and its successor follows after 2 ms. The
+        // final message has no successor.
         let counts = each(Ways { swap_each: 10, swap_delay: 3 * MS, ..Ways::default() });
         assert_eq!((counts.duplicates, counts.disordered), (0, 1_099));
         assert_eq!((counts.delivered, counts.rest), (11_000, Rest::default()));
@@ -283,7 +284,7 @@ mod tests {
         assert_eq!((counts.refused.get(&22), counts.acked), (Some(&1_100), 9_900));
         let counts = each(Ways { ignore_each: 1_000, ..Ways::default() });
         assert_eq!(counts.rest, Rest { unanswered: 11, ..Rest::default() });
-        // Ten of those were due in the measuring time, and count with all that they have waited.
+        // Ten of them were scheduled within the window and count with their full wait.
         assert_eq!(counts.ack_latency.summary().count, 10_000);
         assert!(counts.ack_latency.summary().max >= S);
     }
@@ -308,7 +309,7 @@ mod tests {
         let (channels, routes) = (vec![group], Routes::First);
         let layout = Layout { uids, senders: 1, channels, routes, sizes: Sizes::one(1) };
         let ways = Ways { recv_delay: 4 * MS, ends_last: 6 * S, ..Ways::default() };
-        // The next message leaves when all have the one before.
+        // Each message is sent once all members have received the previous one.
         let pace = Pace::Closed { in_flight: vec![1], until: Until::Delivered };
         let counts = drive_all(Simulated::new(5, ways), layout, pace);
         assert_eq!((counts.lost, counts.rest), (1, Rest::default()));
@@ -325,7 +326,7 @@ mod tests {
             Ok(Step { rate, p99_us: p99 as f64 / 1e3, missed, is_generators: false })
         });
         let knee = knee.unwrap();
-        // 500 a second, and as many more as fit into a queue of 20 ms.
+        // 500/s, plus the excess that a 20 ms queue absorbs.
         assert!(knee.held >= 475.0 && knee.missed.rate <= 530.0, "{knee:?}");
     }
 }

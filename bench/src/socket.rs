@@ -1,4 +1,4 @@
-//! A connection that does not block, encrypted or not.
+//! A non-blocking TCP socket with optional TLS.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr};
@@ -19,14 +19,14 @@ use crate::trust::Trust;
 /// Unsent bytes that the kernel accepts. Without a limit, a RECVACK can wait behind megabytes of SENDs.
 const UNSENT_MAX: u32 = 32 << 10;
 
-/// A server's address, and the name that its certificate has to show.
+/// A server address and the host name that its certificate must match.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     pub(crate) address: SocketAddr,
     pub(crate) host: String,
 }
 
-/// Certificates of an authority to be believed, besides those of the system.
+/// CA certificates to trust in addition to the system roots.
 #[derive(Clone, Debug)]
 pub(crate) struct Authority(pub(crate) Vec<CertificateDer<'static>>);
 
@@ -45,14 +45,15 @@ impl std::str::FromStr for Authority {
     }
 }
 
-/// The authorities of the system, and that one.
+/// The system roots plus an optional CA bundle.
 pub(crate) fn believed(authority: Option<&Authority>) -> Vec<CertificateDer<'static>> {
     let mut all = rustls_native_certs::load_native_certs().certs;
     all.extend(authority.into_iter().flat_map(|authority| authority.0.iter().cloned()));
     all
 }
 
-/// How clients speak TLS. None goes on with the session of another: each log-in costs the server a whole handshake.
+/// Client TLS configuration. Session resumption is disabled, so each login costs the server a full
+/// handshake.
 pub(crate) fn tls(authority: Option<&Authority>) -> anyhow::Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(believed(authority));
@@ -60,7 +61,7 @@ pub(crate) fn tls(authority: Option<&Authority>) -> anyhow::Result<Arc<ClientCon
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .context("TLS")?;
-    // Without any authority there is no judge, and nobody is believed.
+    // A verifier cannot be built without roots; an empty store rejects every certificate.
     let config = if roots.is_empty() {
         config.with_root_certificates(roots)
     } else {
@@ -79,7 +80,7 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    /// Begins to connect, from that address if there is one.
+    /// Starts connecting, optionally from a given source address.
     pub(crate) fn connect(
         peer: &Peer,
         source: Option<IpAddr>,
@@ -103,12 +104,12 @@ impl Socket {
         Ok(Socket { tcp, tls })
     }
 
-    /// Whether a short read means that there is no more.
+    /// Whether a read of this size has drained the socket.
     pub(crate) fn is_drained_by(&self, size: usize, room: usize) -> bool {
         self.tls.is_none() && size < room
     }
 
-    /// Whether something is left to be written that was taken already.
+    /// Whether TLS has buffered output.
     pub(crate) fn owes(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.wants_write())
     }
@@ -120,7 +121,7 @@ impl Socket {
         loop {
             match tls.reader().read(buffer) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                // Many servers end a connection without a word of TLS.
+                // Many servers close without sending `close_notify`.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(0),
                 other => return other,
             }
@@ -141,7 +142,7 @@ impl Socket {
         }
     }
 
-    /// Writes what was taken before.
+    /// Writes buffered TLS output.
     pub(crate) fn push(&mut self) -> io::Result<()> {
         while let Some(tls) = self.tls.as_mut().filter(|tls| tls.wants_write()) {
             tls.write_tls(&mut self.tcp)?;
@@ -153,7 +154,8 @@ impl Socket {
 fn connect_from(peer: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
     let socket = Raw::new(Domain::for_address(peer), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_nonblocking(true)?;
-    // The port is drawn when the peer is known, so that each peer has all of them. An old kernel draws it here.
+    // Defer port selection to `connect`, so that each destination gets the full port range. Old
+    // kernels lack the option and select at `bind`.
     let _ = setsockopt(&socket, IpBindAddressNoPort, &true);
     socket.bind(&SocketAddr::from((source, 0)).into())?;
     match socket.connect(&peer.into()) {

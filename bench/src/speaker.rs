@@ -1,14 +1,14 @@
-//! A client of whichever server is under load.
+//! Dispatches to the client for the kind of server under load.
 
 use crate::client::{Client, Closed, Profile, Sink};
 use crate::others::{Centrifugo, Nats};
 use crate::talk::Talk;
 use crate::wire::Post;
 
-/// Which protocol a server speaks.
+/// The kind of server under load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Speech {
-    /// Ours, which is WuKongIM's.
+    /// Jindou or WuKongIM.
     #[default]
     Im,
     Nats,
@@ -21,7 +21,7 @@ pub(crate) enum Speaker {
     Centrifugo(Centrifugo),
 }
 
-/// The same call of each kind.
+/// Evaluates the same expression for every variant.
 macro_rules! each {
     ($speaker:expr, $client:ident => $call:expr) => {
         match $speaker {
@@ -62,17 +62,17 @@ impl Speaker {
         each!(self, client => client.send(profile, post));
     }
 
-    /// Writes a PING; the clock is in ns.
+    /// Writes a PING. `now` is in ns.
     pub(crate) fn ping(&mut self, profile: &Profile, now: u64) {
         match self {
             Speaker::Im(client) => client.ping(profile, now),
             Speaker::Nats(client) => client.ping(),
-            // The server asks, and not the client.
+            // Centrifugo pings are initiated by the server.
             Speaker::Centrifugo(_) => {}
         }
     }
 
-    /// Takes bytes of the socket.
+    /// Processes bytes read from the socket.
     pub(crate) fn feed(
         &mut self,
         input: &mut [u8],

@@ -1,5 +1,5 @@
-//! A reconnect storm: everybody loses the connection at once, misses messages, comes back at once and asks the back end
-//! for what was missed.
+//! The `storm` workload: all clients disconnect, miss messages, then reconnect simultaneously and
+//! sync their conversations.
 
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Mutex, PoisonError};
@@ -20,14 +20,14 @@ use crate::requests::payload;
 use crate::run::dial;
 use crate::setup::{prepare, profile, register, resolve, run_number, speech, spread};
 
-/// How long to wait before the news are asked for again.
+/// Delay before retrying an incomplete sync.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// What the back end has answered to those who came back.
+/// The sync results of reconnected users.
 struct Synced {
     /// From the beginning of the storm.
     latency: Latency,
-    /// People whose answer lacked messages, or did not come.
+    /// Users whose sync failed or lacked messages.
     short: u64,
     why: Option<String>,
 }
@@ -46,7 +46,7 @@ pub(crate) fn storm(args: &StormArgs) -> anyhow::Result<Report> {
     let live = Live::of(1, *connections, "connected");
     let teller = live.as_ref().map(|live| (live, 0));
     let (engine, calm) = dial(common, &profile, clock, &uids, teller)?;
-    drop(engine); // all connections end here
+    drop(engine); // closes all connections
     write(args, &uids)?;
 
     let mut engine = Engine::new(&profile, resolve(common)?, common.sources(), clock, common.ping)?;
@@ -57,7 +57,7 @@ pub(crate) fn storm(args: &StormArgs) -> anyhow::Result<Report> {
     let (dialled, synced) = std::thread::scope(|scope| {
         let synced = scope.spawn(|| sync(args, &uids, began, &came));
         let mut tell = |came: Option<usize>| {
-            // An error means that the back end is gone, which is told below.
+            // Fails only if the sync thread failed, which is reported below.
             came.is_none_or(|at| back.send(at).is_ok())
         };
         let dialled = engine.dial(&uids, common.dials, common.tries, teller, &mut tell);
@@ -127,7 +127,7 @@ pub(crate) fn storm(args: &StormArgs) -> anyhow::Result<Report> {
     Ok(report::timed(common, timed))
 }
 
-/// Friends write to everybody who is away.
+/// Sends the messages that the offline users miss.
 fn write(args: &StormArgs, uids: &[String]) -> anyhow::Result<()> {
     let StormArgs { common, missed, size, callers, .. } = args;
     let payload = payload(*size);
@@ -153,7 +153,7 @@ fn write(args: &StormArgs, uids: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Asks for the news of each who has come back, until nobody is left to come.
+/// Syncs the conversations of each reconnected user until the channel closes.
 fn sync(
     args: &StormArgs,
     uids: &[String],
@@ -172,7 +172,7 @@ fn sync(
             let body =
                 json!({ "uid": uid, "version": 0, "last_msg_seqs": "", "msg_count": missed });
             let call = Call { path: "/conversation/sync", body: body.to_string().into() };
-            // A server may need a moment to list what was just written, and an app asks again.
+            // Recent messages may not be listed yet, so retry as an app would.
             let why = loop {
                 let why = match caller.ask(&call, "\"message_seq\":") {
                     Ok(answer) if answer.items == *missed => {

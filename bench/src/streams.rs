@@ -1,5 +1,5 @@
-//! Answers that are written word by word: authors append to the message of a stream on schedule, and a reader of each
-//! sees the events come.
+//! The `streams` workload: writers append deltas to streamed messages on schedule, and one reader
+//! per stream receives the events.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -21,19 +21,19 @@ use crate::schedule::Window;
 use crate::setup::{api, prepare, profile, register, run_number, speech, spread};
 use crate::wire::Wire as _;
 
-/// What an author has done.
+/// The results of one writer.
 struct Written {
-    /// From the moment an event was due to its answer.
+    /// From an event's scheduled time to its HTTP response.
     latency: Latency,
-    /// Events that were answered, and those that the reader must have got.
+    /// Acknowledged events, all of which the reader must receive.
     events: u64,
     failed: u64,
     why: Option<String>,
-    /// The number of the last answer that was finished.
+    /// Index of the last finished stream.
     last: Option<u64>,
 }
 
-/// What the readers see. An event is known by its id: answer and place in it.
+/// Tracks received events. An event's ID encodes its stream and its position in that stream.
 struct Readers<'a> {
     args: &'a StreamsArgs,
     window: Window,
@@ -196,13 +196,14 @@ fn reader(args: &StreamsArgs, run: u64, place: usize) -> String {
     format!("{}-t{run:x}-{place}", args.common.prefix)
 }
 
-/// The text of a piece; each differs from its neighbours.
+/// The text of a delta. Consecutive deltas differ.
 fn piece(args: &StreamsArgs, number: u64) -> String {
     let letters = "abcdefghijklmnopqrstuvwxy".chars().cycle();
     letters.skip(usize::try_from(number % 25).unwrap_or(0)).take(args.size).collect()
 }
 
-/// An author writes one answer after another: the message, its pieces, the end of the text, the end of the message.
+/// Writes consecutive streams, each consisting of the message, its deltas, `stream.close` and
+/// `stream.finish`.
 fn write(
     args: &StreamsArgs,
     run: u64,
@@ -218,7 +219,7 @@ fn write(
     for number in 0.. {
         let (answer, step) = (number / steps, number % steps);
         let due = moment(args, window, place, number);
-        // An answer that cannot be finished in time is not begun.
+        // Do not start a stream that cannot finish within the window.
         if step == 0 && due + nanos(args.every) * steps > window.end {
             break;
         }
@@ -274,7 +275,7 @@ fn message_no(run: u64, place: usize, answer: u64) -> String {
     format!("{run:016x}-{place}-{answer}")
 }
 
-/// When an author is to write the event with that number, ns. Authors do not write all at the same moment.
+/// The scheduled time of a writer's event, in ns. Writers are staggered.
 fn moment(args: &StreamsArgs, window: Window, place: usize, number: u64) -> u64 {
     let every = nanos(args.every);
     let offset =
@@ -282,7 +283,7 @@ fn moment(args: &StreamsArgs, window: Window, place: usize, number: u64) -> u64 
     window.begin + offset + number * every
 }
 
-/// Whether an answer stands in the history with its whole text.
+/// Whether the history contains the stream's complete text.
 fn stands(args: &StreamsArgs, run: u64, place: usize, answer: u64) -> anyhow::Result<bool> {
     let reader = reader(args, run, place);
     let question = json!({
@@ -359,7 +360,7 @@ mod tests {
             disordered: 0,
             again: 0,
         };
-        // The second author's first event is due after 10 ms and his offset of 5 ms.
+        // The second writer's first event is due after 10 ms plus its 5 ms offset.
         Sink::now(&mut readers, 1_000 + 18_000_000);
         for id in ["1", "3", "2", "2", "x"] {
             readers.event(1, id);

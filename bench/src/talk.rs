@@ -1,10 +1,9 @@
-//! What clients of all protocols begin with: a number, whether the server has let them in, what they count and what they
-//! have to say.
+//! State common to clients of all protocols: index, login status, counters and output buffer.
 
 use crate::client::{Profile, Sink, Tally};
 
 pub(crate) struct Talk {
-    /// The client's number.
+    /// The client's index.
     pub(crate) at: usize,
     pub(crate) is_live: bool,
     pub(crate) tally: Tally,
@@ -18,13 +17,13 @@ impl Talk {
         Talk { at, is_live: false, tally: Tally::default(), out: Vec::new(), received: 0 }
     }
 
-    /// The server has let it in.
+    /// Records a successful login.
     pub(crate) fn begin(&mut self, sink: &mut impl Sink) {
         self.is_live = true;
         sink.live(self.at);
     }
 
-    /// A message came. `is_right`: whether it is what was sent; not every one is looked at.
+    /// Counts a received message. `is_valid` is called only for sampled messages.
     pub(crate) fn receive(&mut self, profile: &Profile, is_right: impl FnOnce() -> bool) {
         if profile.verify != 0 && self.received.is_multiple_of(profile.verify) {
             self.tally.verified += 1;

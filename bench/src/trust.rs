@@ -1,5 +1,5 @@
-//! Whether a server is who it says. Thousands of connections show the same certificate: who vouches for it is looked up
-//! once. That the server has its key is checked each time.
+//! Caches certificate chain validation, because thousands of connections present the same chain.
+//! The handshake signature is still verified for every connection.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,7 +11,7 @@ use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 #[derive(Debug)]
 pub(crate) struct Trust {
     judge: Arc<WebPkiServerVerifier>,
-    /// What was shown under which name, and was right.
+    /// Chains that passed validation, with their server names.
     known: Mutex<Vec<Shown>>,
 }
 

@@ -1,5 +1,5 @@
-//! The seam between a workload and what carries it: sockets in a run ([`crate::engine`]), a simulated server with a
-//! clock of its own in the tests.
+//! The interface between a workload and its transport: sockets in a real run ([`crate::engine`]),
+//! or a simulated server in tests.
 
 use std::time::Duration;
 
@@ -12,27 +12,28 @@ pub(crate) struct Post<'a> {
     pub(crate) channel_type: u8,
     pub(crate) client_seq: u32,
     pub(crate) client_msg_no: &'a str,
-    /// Which of the run's payloads it has.
+    /// Index into the run's payloads.
     pub(crate) payload: usize,
 }
 
-/// Connections, known by their number.
+/// A set of connections, identified by index.
 pub(crate) trait Wire {
-    /// ns since the run began.
+    /// Time since the start of the run, in ns.
     fn now(&self) -> u64;
 
-    /// Writes a SEND with the next [`Wire::flush`]. False: there is no such connection any more.
+    /// Queues a SEND for the next [`Connections::flush`]. Returns false if the connection is
+    /// closed.
     fn post(&mut self, at: usize, post: &Post<'_>) -> bool;
 
-    /// Bytes of a connection that the server has not taken yet.
+    /// Bytes of a connection that are not yet written to its socket.
     fn backlog(&self, at: usize) -> usize;
 
-    /// Writes what has piled up.
+    /// Writes queued output.
     fn flush(&mut self);
 
-    /// Waits at most so long and hands what came in to `sink`.
+    /// Waits up to `wait` and passes incoming events to `sink`.
     fn turn(&mut self, wait: Duration, sink: &mut impl Sink) -> anyhow::Result<()>;
 
-    /// Lets go of the connections that have ended since the last call, and says which and why.
+    /// Removes and returns the connections that closed since the last call, with their reasons.
     fn lose(&mut self) -> Vec<(usize, Closed)>;
 }

@@ -1,14 +1,14 @@
-//! What a proposal costs: 64 groups of one replica over the real lanes, fsync before every
-//! confirmation, a shard that only counts.
+//! Measures the cost of a proposal: 64 single-replica groups on real storage, an fsync before every
+//! commit, and a mock shard that only counts.
 //!
 //! ```text
 //! cargo run --release -p jindou-cluster --example propose -- [seconds] [memory] [dir] [64x16 ...]
 //! ```
 //!
-//! A closed loop: a number of entries is in flight, spread over the groups; each committed one is
-//! followed by the next of its group. Latency is from the proposal to `Event::Committed`. The lanes
-//! wake the shard through an eventfd, as a node's do. With `memory` they are the memory twins:
-//! what remains is openraft and ours.
+//! The load is a closed loop: a fixed number of entries is in flight across the groups, and each
+//! commit triggers its group's next proposal. Latency runs from the proposal to `Event::Committed`.
+//! Storage threads wake the shard through an eventfd, as in a node. `memory` selects in-memory
+//! storage, which leaves only the cost of openraft and this crate.
 
 #![expect(
     clippy::unwrap_used,
@@ -119,14 +119,14 @@ fn open(path: PathBuf) -> Storage {
     .unwrap()
 }
 
-/// What the process holds in memory, in MB.
+/// Resident memory in MB.
 fn resident() -> f64 {
     let status = std::fs::read_to_string("/proc/self/statm").unwrap();
     let pages: f64 = status.split(' ').nth(1).unwrap().parse().unwrap();
     pages * 4096.0 / 1e6
 }
 
-/// Entries in flight and messages per entry: as asked for (`64x16`), or a ladder.
+/// Entries in flight and messages per entry: from the arguments (`64x16`), or a default series.
 fn cases(args: &[String]) -> Vec<(usize, usize)> {
     let asked: Vec<_> = args
         .iter()
@@ -142,8 +142,8 @@ struct Bench {
     next: Cell<u64>,
     started: RefCell<BTreeMap<SlotId, VecDeque<Instant>>>,
     latency: RefCell<Histogram<u64>>,
-    /// When measuring begins and when it ends. Looked at by whatever commits: while the memory
-    /// twin keeps the run queue full, no timer fires.
+    /// The measurement window. Checked on each commit, because no timer fires while in-memory
+    /// storage keeps the run queue full.
     from: Cell<Instant>,
     to: Cell<Instant>,
     before: Cell<Option<Used>>,
@@ -327,7 +327,7 @@ fn cpu(clock: libc::clockid_t) -> f64 {
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
-/// The lanes' way to wake the shard, and the shard's end of it.
+/// Creates the storage threads' wake callback and the shard's end of it.
 #[expect(unsafe_code, reason = "eventfd")]
 fn eventfd() -> (jindou_storage::Wake, monoio::net::TcpStream) {
     // SAFETY: a plain system call; the descriptor is checked and owned from here on.

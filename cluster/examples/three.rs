@@ -1,5 +1,5 @@
-//! What 65 groups of three replicas hold in memory under load, and how soon those of a dead node are
-//! led again: three nodes in one thread, on the memory twins, over links that are function calls.
+//! Measures memory under load and failover time for 65 groups of three replicas. Three nodes run in
+//! one thread, with in-memory storage and function calls as links.
 //!
 //! ```text
 //! cargo run --release -p jindou-cluster --example three -- [seconds] [entries per millisecond]
@@ -111,8 +111,8 @@ async fn run(seconds: u64, rate: usize) {
     drop(Runtime::spawn(async move {
         let mut turn = all.iter().cycle();
         loop {
-            // Timers, and not a closed loop: on the memory twins that would keep the run queue full,
-            // and no timer would ever fire.
+            // Paced by a timer. With in-memory storage a closed loop would keep the run queue full
+            // and starve all timers.
             Runtime::sleep(Duration::from_millis(1)).await;
             for slot in turn.by_ref().take(rate) {
                 let leader = load.led.borrow().get(slot).map(|(leader, _)| *leader);
@@ -248,7 +248,7 @@ async fn serve(
     }
 }
 
-/// What the process holds in memory, in MB.
+/// Resident memory in MB.
 fn resident() -> f64 {
     let status = std::fs::read_to_string("/proc/self/statm").unwrap();
     let pages: f64 = status.split(' ').nth(1).unwrap().parse().unwrap();

@@ -1,8 +1,9 @@
-//! When a replica that has lost its votes counts as one that agrees.
+//! Decides when a replica that lost its vote state may count towards an election quorum.
 //!
-//! It may give no vote, and a group of two would never have a leader again. But where at least half of a set of voters
-//! agree that have lost nothing, one of them was in every majority of before: it holds what was committed, and would not
-//! agree if another had been elected.
+//! Such a replica cannot vote, so a two-voter group could never elect a leader again. But if voters
+//! with intact state grant their votes and make up at least half of a voter set, every earlier
+//! majority included one of them. That voter has the committed entries, and would not grant its
+//! vote if another leader had been elected.
 
 use std::{cell::RefCell, collections::BTreeSet};
 
@@ -10,13 +11,13 @@ use futures::channel::oneshot;
 
 use crate::types::Vote;
 
-/// A candidate's vote, and whether it only asks who would give theirs.
+/// A candidate's vote, and whether this is a pre-vote.
 pub(crate) type Question = (Vote, bool);
 
-/// The last election in which this node stands.
+/// The state of this replica's most recent campaign.
 #[derive(Default)]
 pub(crate) struct Ballot {
-    /// In force: two sets while they are changed.
+    /// The effective voter sets: two during joint consensus.
     voters: RefCell<Vec<BTreeSet<u64>>>,
     tally: RefCell<Tally>,
 }
@@ -24,11 +25,11 @@ pub(crate) struct Ballot {
 #[derive(Default)]
 struct Tally {
     question: Option<Question>,
-    /// Those who agree and know what they promise, the candidate included.
+    /// Voters with intact state that granted their vote, including the candidate.
     given: BTreeSet<u64>,
-    /// Those who do not know what they promise, and have nothing that the candidate lacks.
+    /// Voters without vote state whose logs are not ahead of the candidate's.
     behind: BTreeSet<u64>,
-    /// Told when there are enough of them.
+    /// Notified once enough votes are granted.
     waiting: Vec<oneshot::Sender<()>>,
 }
 
@@ -37,12 +38,12 @@ impl Ballot {
         self.voters.replace(sets.to_vec());
     }
 
-    /// Whether nobody votes but one.
+    /// Whether the group has at most one voter.
     pub(crate) fn has_lone_voter(&self) -> bool {
         self.voters.borrow().iter().all(|voters| voters.len() < 2)
     }
 
-    /// The candidate asks one more voter. Another question ends the one before.
+    /// Called for each outgoing vote request. A new round discards the previous tally.
     pub(crate) fn ask(&self, question: Question, candidate: u64) {
         let mut tally = self.tally.borrow_mut();
         if tally.question != Some(question) {
@@ -51,13 +52,13 @@ impl Ballot {
         }
     }
 
-    /// A voter that has lost nothing agrees.
+    /// Records a vote granted by a voter with intact state.
     pub(crate) fn give(&self, question: Question, voter: u64) {
         self.count(question, |tally| &mut tally.given, voter);
     }
 
-    /// A voter does not know what it has promised, and has nothing that the candidate lacks. One that comes to two others
-    /// has promised nothing yet.
+    /// Records a voter that has no vote state and is not ahead of the candidate. One that is being
+    /// added to a two-voter group cannot have voted yet.
     pub(crate) fn excuse(&self, question: Question, voter: u64) {
         self.count(question, |tally| &mut tally.behind, voter);
     }
@@ -79,8 +80,8 @@ impl Ballot {
         }
     }
 
-    /// Waits until those who agree are so many that the others need not know what they promised. `false`: the question
-    /// is no longer asked.
+    /// Waits until enough votes are granted that the others' lost vote state is irrelevant. Returns
+    /// `false` if the round is superseded.
     pub(crate) async fn is_enough(&self, question: Question) -> bool {
         let waits = {
             let mut tally = self.tally.borrow_mut();
@@ -99,8 +100,9 @@ impl Ballot {
 
     fn has_half(&self, tally: &Tally) -> bool {
         let sets = self.voters.borrow();
-        // Of two sets the first is that of before. Only where it has two voters are both needed, so the lost disk is one of
-        // theirs: else the new voter may have lost what it has committed without them, or commit it after its answer.
+        // The first set is the old configuration. Only if it has two voters are both required, so
+        // that the lost disk must be one of theirs. Otherwise the new voter may have lost entries
+        // that it committed without them, or may commit such entries after responding.
         let is_new = |voter: &u64| {
             matches!(sets.as_slice(), [before, after]
                 if before.len() == 2 && after.difference(before).eq([voter]))
@@ -137,7 +139,7 @@ mod tests {
         ballot.is_enough(WOULD).now_or_never()
     }
 
-    /// What comes of a question that waits when this happens.
+    /// Runs an action during a pending wait and returns the wait's result.
     fn ends(ballot: &Ballot, happens: impl FnOnce(&Ballot)) -> bool {
         assert_eq!(is_enough(ballot), None);
         let then = async { happens(ballot) };
@@ -149,18 +151,18 @@ mod tests {
         assert_eq!(is_enough(&ballot(&[&[1, 2]])), Some(true));
         assert_eq!(is_enough(&ballot(&[&[1, 2, 3]])), None);
         assert_eq!(is_enough(&ballot(&[&[1, 2, 3, 4]])), None);
-        // Nothing is known of the voters yet.
+        // The voter set is not known yet.
         assert_eq!(is_enough(&ballot(&[])), None);
     }
 
-    /// Two became three, and the leader has lost its disk in the middle of that.
+    /// The leader loses its disk while the group grows from two voters to three.
     #[test]
     fn while_voters_change_each_set_counts() {
         let two_and_three: &[&[u64]] = &[&[1, 2], &[1, 2, 3]];
         assert!(ends(&ballot(two_and_three), |ballot| ballot.give(WOULD, 3)));
-        // The third has not heard yet that it votes.
+        // Node 3 does not know yet that it is a voter.
         assert!(ends(&ballot(two_and_three), |ballot| ballot.excuse(WOULD, 3)));
-        // One of before may have promised something to another.
+        // A voter of the old set may have voted for another candidate.
         let ballot = ballot(&[&[1, 2, 3], &[1, 2, 3, 4]]);
         ballot.excuse(WOULD, 2);
         assert_eq!(is_enough(&ballot), None);

@@ -67,7 +67,7 @@ impl Groups {
         self.hash_now(slot).await
     }
 
-    /// Hashes whatever is applied.
+    /// Hashes the currently applied state.
     pub(crate) async fn hash_now(&self, slot: SlotId) -> Result<u128, String> {
         match self.0.lanes.ask(|lanes, done| lanes.state.hash(slot, done)).await {
             Ok(Outcome::Hash(hash)) => Ok(hash),

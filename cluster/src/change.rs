@@ -1,4 +1,4 @@
-//! Who belongs to a group, and who leads it: changes and what is known.
+//! Membership changes, leadership transfer and status of a Raft group.
 
 use std::{
     cell::{Cell, RefCell},
@@ -26,77 +26,77 @@ use crate::{
     types::{CLUSTER_SLOT, LeaderId, Node, TypeConfig, Vote, no_vote},
 };
 
-/// A new replica is made a voter when it lacks no more entries than this.
+/// A learner is promoted once it is at most this many entries behind.
 const LAG_MAX: u64 = 256;
-/// A new replica that gets nothing for so long is given up.
+/// Catch-up fails if a learner makes no progress for this long.
 const CATCH_UP_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// If its node lives, it may be getting a snapshot, which shows no progress.
+/// The timeout for a live node, which may be receiving a snapshot and so shows no progress.
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(600);
-/// How often progress is looked at.
+/// How often progress is checked.
 const LOOK: Duration = Duration::from_millis(10);
-/// Leadership is taken over within this time, or not at all.
+/// Timeout for the target of a leadership transfer to become leader.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// Whoever is to take it over says within this time that it would.
+/// Timeout for the target to confirm that it accepts leadership.
 const WILLING_TIMEOUT: Duration = Duration::from_millis(300);
-/// A graceful stop looks for a voter that would lead for so long: all may be stopping.
+/// How long a graceful shutdown searches for a successor: all nodes may be stopping.
 const HEIR_TIMEOUT: Duration = Duration::from_millis(500);
-/// A graceful stop hands over for no longer than this.
+/// Overall timeout for the leadership transfers of a graceful shutdown.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why the members or the leader of a group were not changed.
+/// A failed membership change or leadership transfer.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum MembershipError {
     /// The group is not open on this node.
     #[error("{0} has no replica here")]
     NoReplica(SlotId),
-    /// Another node leads; ask there.
+    /// This node is not the leader; retry on the leader.
     #[error("this node does not lead the slot, {leader:?} does")]
     NotLeader {
-        /// Who does, if that is known.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// A change of this group is under way.
+    /// Another change of this group is in progress.
     #[error("the members of the slot are being changed already")]
     Busy,
     /// A group needs voters.
     #[error("no voters are wanted")]
     NoVoters,
-    /// The new replica does not catch up: its node can't be reached, or is too slow.
+    /// The new replica failed to catch up: its node is unreachable or too slow.
     #[error("{0:?} does not catch up")]
     Behind(NodeId),
-    /// Leadership had to go first, and has: ask the new leader.
+    /// Leadership had to be transferred first; retry on the new leader.
     #[error("leadership went to {0:?} first")]
     Moved(NodeId),
-    /// The other node would not take leadership over; this one leads on.
+    /// The target rejected the transfer; this node remains leader.
     #[error("{0:?} does not take leadership over: {1}")]
     Unwilling(NodeId, String),
-    /// The other node did not take leadership over in time.
+    /// The target did not become leader in time.
     #[error("{0:?} did not take leadership over")]
     NotTaken(NodeId),
-    /// The node is no voter of the group.
+    /// The node is not a voter of the group.
     #[error("{0:?} is no voter of the slot")]
     NotAVoter(NodeId),
-    /// Anything else; it may be tried again.
+    /// Any other error; retryable.
     #[error("{0}")]
     Failed(String),
 }
 
-/// What this node knows of one group. Only a leader knows how far the others are.
+/// This node's view of one group. Only the leader knows the progress of other members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// Voters, ascending; of both sets while a change is under way.
+    /// Voters, ascending; the union of both sets during joint consensus.
     pub voters: Vec<NodeId>,
-    /// Each set of voters that is in force: two while a change is under way.
+    /// The effective voter sets: two during joint consensus.
     pub voter_sets: Vec<Vec<NodeId>>,
-    /// Those that only copy, ascending.
+    /// Learners, ascending.
     pub learners: Vec<NodeId>,
-    /// How the members are reached.
+    /// The members' addresses.
     pub members: BTreeMap<NodeId, Node>,
-    /// Two sets of voters are in force at this moment.
+    /// The group is in joint consensus.
     pub joint: bool,
     /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// The newest term that was seen.
+    /// The highest term seen.
     pub term: u64,
     /// The last entry's index.
     pub last_log: Option<u64>,
@@ -104,13 +104,13 @@ pub struct GroupStatus {
     pub committed: Option<u64>,
     /// The index up to which entries are applied here.
     pub applied: Option<u64>,
-    /// On the leader: up to which index the log of each other member is known to be the same.
+    /// On the leader: the match index of each other member.
     pub matched: BTreeMap<NodeId, Option<u64>>,
-    /// This replica leads and serves.
+    /// This replica is the leader and is serving.
     pub leading: bool,
-    /// This replica may vote; otherwise it has lost its log and must be made a voter anew.
+    /// False if the replica lost its log and must be re-added as a voter.
     pub may_vote: bool,
-    /// Until when this leader serves reads; see [`jindou_core::effect::Event::Leases`].
+    /// When this leader's read lease expires; see [`jindou_core::effect::Event::Leases`].
     pub lease_ms: u64,
     /// Leadership should not be moved here: the node is stopping, or its disk is full or stalled recently.
     pub retiring: bool,
@@ -181,7 +181,7 @@ impl Group {
         changes: ChangeMembers<u64, Node>,
     ) -> Result<(), MembershipError> {
         let (raft, engaged) = (self.raft(), Engaged::new(self));
-        // openraft goes on with it if the caller goes away.
+        // openraft continues the change even if the caller is cancelled.
         let change = Runtime::spawn(async move {
             let _engaged = engaged;
             raft.change_membership(changes, false).await
@@ -196,7 +196,7 @@ impl Group {
         }
     }
 
-    /// Finishes a change of voters that another leader, or another call, has left in the middle.
+    /// Leaves a joint configuration that an earlier leader or call did not complete.
     async fn finish_joint(self: &Rc<Self>) -> Result<(), MembershipError> {
         if !self.status().joint {
             return Ok(());
@@ -204,7 +204,7 @@ impl Group {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await
     }
 
-    /// Makes these nodes members, if they are not, with these addresses.
+    /// Adds missing nodes as learners and updates the addresses of existing members.
     async fn enroll(self: &Rc<Self>, desired: &[(NodeId, Node)]) -> Result<(), MembershipError> {
         let members = self.status().members;
         let known = |(id, _): &&(NodeId, Node)| members.contains_key(id);
@@ -228,7 +228,8 @@ impl Group {
         self.change(ChangeMembers::AddNodes(new)).await
     }
 
-    /// Waits until a node's log is nearly as long as this leader's, and knows of its membership.
+    /// Waits until a node has nearly all of the leader's log, including the current membership
+    /// entry.
     async fn caught_up(&self, node: NodeId) -> Result<(), MembershipError> {
         let set_at = {
             let metrics = self.raft().server_metrics();
@@ -256,8 +257,8 @@ impl Group {
         }
     }
 
-    /// The voter that should lead next: lives, and lacks the least; of several such one that is not drained, and
-    /// that `load` burdens least.
+    /// Picks the live voter with the least lag. Ties go to nodes that are not drained, then to the
+    /// lowest `load`.
     fn successor(
         &self,
         among: impl Fn(NodeId) -> bool,
@@ -275,8 +276,8 @@ impl Group {
         status.voters.iter().copied().filter(live).min_by_key(burden)
     }
 
-    /// Hands leadership to a voter that was asked whether it would take it. This replica does not
-    /// serve from the moment of the call on; if the other does not take over, an election follows.
+    /// Transfers leadership to a voter that has accepted the probe. This replica stops serving
+    /// immediately. If the target does not take over, an election follows.
     async fn transfer(&self, to: NodeId) -> Result<(), MembershipError> {
         self.ensure_leader()?;
         if to.0 == self.shared.node {
@@ -316,8 +317,8 @@ impl Group {
         Err(MembershipError::NotTaken(to))
     }
 
-    /// A leader that has handed over takes no proposals any more, for good. It gives its vote to
-    /// the one that was to follow it, and so is free to stand again.
+    /// Steps down after a failed transfer, since a leader that has started one never accepts
+    /// proposals again. Voting for the intended successor lets this replica campaign again.
     async fn resign(&self, successor: NodeId) {
         if !self.is_leader() {
             return;
@@ -326,8 +327,8 @@ impl Group {
             let log = self.log.borrow();
             (log.vote().unwrap_or_else(no_vote), log.last())
         };
-        // The successor may have its vote this very moment. A promise for the term after that would shut this
-        // replica off from it.
+        // This replica may just have voted for the successor. Voting in the following term would
+        // make it reject the successor's appends.
         if !own.committed || own.leader_id.node_id != self.shared.node {
             return;
         }
@@ -338,7 +339,7 @@ impl Group {
     }
 }
 
-/// Ends a change also when its caller goes away.
+/// Marks a membership change as in progress until dropped, including on cancellation.
 struct Changing(Rc<Group>);
 
 impl Changing {
@@ -357,7 +358,7 @@ impl Drop for Changing {
 }
 
 impl Groups {
-    /// The group of a slot that this node leads. openraft writes its log until the second of the pair is dropped.
+    /// Returns a group that this node leads. openraft writes its log until the guard is dropped.
     async fn led(&self, slot: SlotId) -> Result<(Rc<Group>, Engaged), MembershipError> {
         let group = self.group(slot).ok_or(MembershipError::NoReplica(slot))?;
         let engaged = self.engage(&group).await;
@@ -365,23 +366,23 @@ impl Groups {
         Ok((group, engaged))
     }
 
-    /// What this node knows of a slot's group; none if it has no replica.
+    /// This node's view of a group; `None` if it has no replica.
     pub fn status(&self, slot: SlotId) -> Option<GroupStatus> {
         Some(self.group(slot)?.status())
     }
 
-    /// The slots whose groups are open.
+    /// The IDs of the open groups.
     pub fn slots(&self) -> Vec<SlotId> {
         self.0.groups.borrow().keys().map(|id| id.slot()).collect()
     }
 
-    /// Makes exactly these nodes the voters of a slot that this node leads, and gives each the
-    /// address that stands with it. New ones copy the log first (from a snapshot if it does not
-    /// begin early enough) and become voters when they have nearly all of it; whoever is not
-    /// wanted leaves. Returns when the change is committed. May be called again after any error,
-    /// also on the next leader, and goes on where it stood.
+    /// Sets the voters of a group that this node leads, and their addresses. New nodes catch up as
+    /// learners (from a snapshot if the log is purged) and are then promoted; unlisted nodes are
+    /// removed. Returns once the change is committed. After any error, a retry resumes the change,
+    /// even on a new leader.
     ///
-    /// A leader that is not wanted hands leadership over and answers [`MembershipError::Moved`].
+    /// If the leader is not listed, it transfers leadership and returns
+    /// [`MembershipError::LeaderMoved`].
     pub async fn change_voters(
         &self,
         slot: SlotId,
@@ -402,7 +403,7 @@ impl Groups {
         let own = self.0.setup.node;
         let leaves = !wanted.contains(&own.0);
         if leaves {
-            // Not in one step: until the successor leads, this node does, and leads as a voter.
+            // This node must remain a voter until the successor leads, so this takes two steps.
             let stays = before.voters.iter().any(|id| wanted.contains(&id.0));
             if !stays {
                 wanted.insert(own.0);
@@ -420,7 +421,7 @@ impl Groups {
         if !same {
             group.change(ChangeMembers::ReplaceAllVoters(wanted.clone())).await?;
         }
-        // The cluster's own group has learners on purpose.
+        // The metadata group has permanent learners.
         let mut gone: Vec<NodeId> = before.members.keys().copied().collect();
         gone.retain(|id| !wanted.contains(&id.0));
         if slot == CLUSTER_SLOT {
@@ -432,8 +433,8 @@ impl Groups {
         Ok(())
     }
 
-    /// Makes these nodes copy a slot that this node leads, beside its voters, and no others: for
-    /// the cluster's own group, which every node reads. Does not wait until they have the log.
+    /// Sets the learners of a group that this node leads. Used for the metadata group, which every
+    /// node reads. Does not wait for them to catch up.
     pub async fn set_learners(
         &self,
         slot: SlotId,
@@ -467,8 +468,9 @@ impl Groups {
         group.change(ChangeMembers::RemoveNodes(gone)).await
     }
 
-    /// Replication to a node ends with the entry that removes it, before that node could learn of
-    /// it. It is told, once; if that is lost, the replica there is idle until its owner closes it.
+    /// Notifies removed nodes once, because replication to a node stops before it receives the
+    /// entry that removes it. If the notification is lost, the replica idles until its owner closes
+    /// it.
     fn tell_removed(&self, group: &Rc<Group>, gone: &[NodeId], before: &GroupStatus) {
         let (vote, set_at) = {
             let metrics = group.raft().server_metrics();
@@ -490,9 +492,9 @@ impl Groups {
         }
     }
 
-    /// Hands the leadership of a slot to another voter, if that one would take it. The shard hears
-    /// that it does not lead any more before anything else happens; proposals fail from then on. If
-    /// the other node does not take over within a second, whoever can is elected.
+    /// Transfers leadership to another voter, if it accepts. The shard is first notified that it no
+    /// longer leads, and proposals fail from then on. If the target does not take over within a
+    /// second, a normal election follows.
     pub async fn transfer(&self, slot: SlotId, to: NodeId) -> Result<(), MembershipError> {
         let (group, _engaged) = self.led(slot).await?;
         self.transfer_group(&group, to).await
@@ -505,11 +507,11 @@ impl Groups {
         group.transfer(to).await
     }
 
-    /// Asks a voter whether it would take leadership over: one that stops, or can't be reached, would
-    /// leave the slot without a leader until the next election.
+    /// Checks that a voter would accept leadership. Transferring to a stopping or unreachable node
+    /// would leave the group leaderless until the next election.
     ///
-    /// One that lacks what is purged here gets a snapshot. What this leader stores meanwhile may come
-    /// with it, and then the next one would not know that it was delivered to nobody (G8).
+    /// A voter that needs purged entries is ineligible. Its snapshot may include messages that this
+    /// leader stores in the meantime, and it would not know that they are undelivered (G8).
     async fn ask_willing(&self, group: &Rc<Group>, to: NodeId) -> Result<(), MembershipError> {
         let status = group.status();
         let node = status.members.get(&to).filter(|_| status.voters.contains(&to));
@@ -519,7 +521,7 @@ impl Groups {
         if status.matched.get(&to).copied().flatten() < purged {
             return Err(unwilling("it gets a snapshot first".into()));
         }
-        // It would not have the whole log in time. A node that stops has nothing to lose by trying.
+        // The target would not catch up in time. A node that is shutting down tries anyway.
         if !self.is_retiring() && self.0.setup.transport.is_backlogged(to, group.shared.group) {
             return Err(unwilling("its link has a backlog".into()));
         }
@@ -537,20 +539,20 @@ impl Groups {
         }
     }
 
-    /// These nodes are to lead nothing: groups are handed to them only if no other voter can take over.
+    /// Sets the drained nodes. They receive leadership only if no other voter can take it.
     pub fn set_drained(&self, nodes: BTreeSet<NodeId>) {
         self.0.liveness.drained.replace(nodes);
     }
 
-    /// Whether this node hands over what it leads and takes nothing over: it stops.
+    /// Whether this node is shutting down, and so gives up leadership and accepts none.
     pub(crate) fn is_retiring(&self) -> bool {
         self.0.liveness.retiring.get()
     }
 
-    /// For a graceful stop: hands over all groups that this node leads, at once, each to a voter
-    /// that lives, has the log and would take it, evenly. From then on this node takes no leadership
-    /// over. Returns how many have gone to another leader, after three seconds at most. Groups
-    /// without such a voter stay.
+    /// For a graceful shutdown: concurrently transfers leadership of all groups, spreading it
+    /// evenly over live, caught-up voters that accept it. Groups without such a voter keep their
+    /// leader. This node rejects transfers from then on. Returns the number of groups transferred,
+    /// within three seconds.
     pub async fn hand_over(&self) -> usize {
         self.0.liveness.retiring.set(true);
         let groups: Vec<_> = self.0.groups.borrow().values().cloned().collect();
@@ -558,7 +560,7 @@ impl Groups {
         self.hand_over_groups(&led.collect::<Vec<_>>()).await
     }
 
-    /// The same for these groups alone.
+    /// Transfers leadership of the given groups. Returns how many were transferred.
     pub(crate) async fn hand_over_groups(&self, led: &[Rc<Group>]) -> usize {
         let load = RefCell::new(BTreeMap::new());
         let gone = Cell::new(0);
@@ -573,13 +575,13 @@ impl Groups {
         gone.get()
     }
 
-    /// Tries voter after voter until one leads.
+    /// Tries each eligible voter until one becomes leader.
     async fn hand_over_group(&self, group: &Rc<Group>, load: &RefCell<BTreeMap<NodeId, usize>>) {
         let (mut unwilling, begin) = (BTreeSet::new(), Instant::now());
         while group.is_leader() && group.runs() {
             let burden = |id| load.borrow().get(&id).copied().unwrap_or(0);
             let successor = group.successor(|id| !unwilling.contains(&id), burden);
-            // One that is being handed over already is waited for.
+            // Wait for a transfer that is already in progress.
             let Some(successor) = successor.filter(|_| !group.leaving.get()) else {
                 if !group.leaving.get() && begin.elapsed() > HEIR_TIMEOUT {
                     return;

@@ -1,12 +1,12 @@
-//! When a replica stands for election, and when it helps another: openraft's own clock never runs.
+//! Election timing: when a replica campaigns, and when it may vote. openraft's own timer is
+//! disabled.
 //!
-//! A leader is followed as long as its node is heard. When it falls silent, the voters that live
-//! stand one after the other, in the order in which they should lead the slot, each with a
-//! pre-vote first; whoever is refused for a shorter log shows the refuser that it is the better
-//! candidate, and that one stands at once.
+//! A replica follows its leader while the leader's node sends pings. When they stop, the live
+//! voters campaign one after another in placement order, each starting with a pre-vote. A voter
+//! that rejects a candidate for its shorter log is the better candidate, and campaigns immediately.
 //!
-//! An idle group says nothing at all. How far it has committed, a leader says with the next entries, or in one heartbeat
-//! after the last commit.
+//! An idle group sends nothing. The leader sends its commit index with the next entries, or in a
+//! single heartbeat after the last commit.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
@@ -23,39 +23,40 @@ use crate::{
     types::{NOBODY, TypeConfig, Vote, no_vote},
 };
 
-/// The next voter in line stands so much later.
+/// The delay between the campaigns of successive voters.
 const STAGGER: Duration = Duration::from_millis(70);
-/// And each up to so much later still.
+/// The maximum random delay added to each campaign.
 const JITTER: Duration = Duration::from_millis(25);
-/// Whoever stands has a majority's word already and is elected as soon as the votes are on disk. It
-/// gets this much time before it, or another, tries again; then twice that, for disks that are slow.
+/// A candidate has won its pre-vote, and is elected once the votes are durable. It gets this long
+/// before any replica tries again. The timeout then doubles, to allow for slow disks.
 const CANDIDATE: Duration = Duration::from_millis(400);
-/// Whoever gets no majority's word asks again after this time, then after twice that.
+/// The initial backoff after a failed pre-vote; it doubles with each attempt.
 const RETRY: Duration = Duration::from_millis(120);
-/// At most doubled so often.
+/// The maximum number of doublings.
 const SHIFT_MAX: u32 = 4;
-/// A leader tells how far it has committed when nothing was committed for so long.
+/// A leader announces its commit index once it has been unchanged for this long.
 const COMMIT_QUIET: Duration = Duration::from_millis(200);
-/// An endless lease, as far as one look at it is concerned.
+/// Caps an infinite lease when it is converted to a deadline.
 const LEASE_MS_MAX: u64 = 3_600_000;
-/// A pre-vote is answered when the promise to the leader ends, if it ends so soon.
+/// A pre-vote response waits for the promise to the leader to expire, if that takes at most this
+/// long.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
 
-/// What a group remembers of elections.
+/// A group's election state.
 pub(crate) struct Election {
     pub(crate) dice: Dice,
-    /// Before this the node does not know what it promised before it started.
+    /// Until then, a promise made before the restart may still be in force.
     pub(crate) free_at: Option<Instant>,
-    /// When this replica stands.
+    /// When this replica next campaigns.
     stands_at: Cell<Option<Instant>>,
     attempts: Cell<u32>,
     /// Candidates since the last leader.
     rounds: Cell<u32>,
-    /// The vote in whose presence `stands_at` was chosen.
+    /// The vote for which `campaign_at` was computed.
     seen: Cell<Vote>,
-    /// How far the leader has committed, and since when it stands there.
+    /// The leader's commit index, and when it last changed.
     committed: Cell<(Option<u64>, Instant)>,
-    /// How far the followers were told that it has.
+    /// The commit index last announced to followers.
     announced: Cell<Option<u64>>,
 }
 
@@ -81,7 +82,7 @@ impl Election {
 }
 
 impl Group {
-    /// Looks at the clock. Returns when to look again, if ever.
+    /// Runs the group's timers. Returns the next deadline, if any.
     pub(crate) fn pulse(self: &Rc<Self>) -> Option<Instant> {
         if !self.runs() || self.is_alone() {
             return None;
@@ -97,7 +98,8 @@ impl Group {
             return None;
         }
         self.election.announced.set(None);
-        // A voter that is a learner by its newest membership may still be needed, openraft knows.
+        // A voter that its newest membership makes a learner may still be needed; openraft decides
+        // that.
         if self.log.borrow().last().is_none() || !self.may_vote() {
             return None;
         }
@@ -108,7 +110,7 @@ impl Group {
         let now = Instant::now();
         let election = &self.election;
         let heard_of = leader.filter(|_| self.gone.get() != Some(vote.leader_id));
-        // One that is known from the disk alone may be gone, though its node lives.
+        // A leader known only from disk may no longer lead, even if its node is alive.
         let named = self.named.get().is_some_and(|named| named.leader_id >= vote.leader_id);
         let followed = heard_of.filter(|_| named);
         if let Some(until) = followed.and_then(|leader| self.liveness.promised_until(leader))
@@ -120,7 +122,7 @@ impl Group {
         let rank = self.rank(leader)?;
         let delay = STAGGER * rank + election.dice.below(JITTER);
         let base = election.free_at.map_or(now, |free_at| free_at.max(now));
-        // A leader that was never heard may have its first ping or word on the way.
+        // The leader's first ping or frame may still be in flight.
         let unheard =
             heard_of.is_some_and(|leader| !named || self.liveness.promised_until(leader).is_none());
         let grace = if unheard { self.liveness.promise } else { Duration::ZERO };
@@ -143,8 +145,8 @@ impl Group {
         Some(next)
     }
 
-    /// This replica's place among the voters that live and are not the leader that fell silent, in
-    /// the order in which they should lead; none if it is no voter.
+    /// This replica's rank in placement order among the live voters, excluding the failed leader.
+    /// `None` if it is not a voter.
     fn rank(&self, silent: Option<u64>) -> Option<u32> {
         let node = self.shared.node;
         let metrics = self.raft().server_metrics();
@@ -162,14 +164,14 @@ impl Group {
         u32::try_from(before.count()).ok()
     }
 
-    /// Asks the others whether they would vote for this replica, and stands if they would.
+    /// Starts a pre-vote, followed by an election if it succeeds.
     fn stand(self: &Rc<Self>) {
         let elections = &self.liveness.elections;
         elections.set(elections.get().wrapping_add(1));
         let group = self.clone();
         spawn(async move {
-            // openraft has a lease of its own, which we make endless so that a group that slept
-            // takes proposals; what it protects, `may_help` does.
+            // Release openraft's own lease, which is configured as infinite so that idle groups
+            // accept proposals. `vote_blocked_until` provides its protection instead.
             let Ok(vote) = group.raft().with_raft_state(|state| *state.vote_ref()).await else {
                 return;
             };
@@ -181,28 +183,29 @@ impl Group {
         });
     }
 
-    /// This replica has a longer log than one that stands.
+    /// Brings the campaign forward, because this replica has a longer log than a candidate.
     pub(crate) fn stand_soon(&self) {
         if self.election.stands_at.get().is_some() {
             self.election.stands_at.set(Some(Instant::now()));
         }
     }
 
-    /// This replica will vote for one that stands as soon as its own vote is on disk.
+    /// Postpones the campaign, because a candidate will request this replica's vote once its own is
+    /// durable.
     pub(crate) fn stand_later(&self) {
         if let Some(at) = self.election.stands_at.get() {
             self.election.stands_at.set(Some(at.max(Instant::now() + CANDIDATE)));
         }
     }
 
-    /// Until when this replica may help nobody to be elected: it has promised that to the leader
-    /// that it follows, or does not know what it promised, or leads by a lease of its own.
+    /// Until when this replica must withhold its vote: because of a promise to its leader, a
+    /// possible promise from before the restart, or its own lease.
     ///
-    /// The leader is the one of the highest vote that openraft was *given*, which at this moment
-    /// it may not have looked at yet: frames of one group are given to it in the order in which
-    /// they come. A vote from the disk binds nobody: what was promised before the start ends with
-    /// `free_at`, and a leader that still leads says so before it counts on this node.
-    /// To the leader itself, should it have to stand again, nothing was promised.
+    /// The leader is the one with the highest vote *submitted* to openraft, which may not have
+    /// processed it yet; a group's frames are submitted in arrival order. A vote loaded from disk
+    /// is not binding: earlier promises expire at `startup_hold_until`, and a current leader
+    /// contacts this node before counting it. The promise does not block the leader's own
+    /// re-election.
     pub(crate) fn bound_until(&self, candidate: u64) -> Option<Instant> {
         let now = Instant::now();
         let liveness = &self.liveness;
@@ -212,7 +215,7 @@ impl Group {
             now + Duration::from_millis(left.min(LEASE_MS_MAX))
         });
         let promised = self.named.get().and_then(|named| {
-            // If it was replaced, the promise was to a leader that is none.
+            // A promise to a superseded leader is void.
             let vote = self.raft().server_metrics().borrow_watched().vote;
             let stands = named.leader_id >= vote.leader_id
                 && named.leader_id.node_id != candidate
@@ -222,14 +225,14 @@ impl Group {
         self.election.free_at.max(promised).max(lease).filter(|until| now < *until)
     }
 
-    /// Openraft is given an established leader's vote.
+    /// Records an established leader's vote as it is submitted to openraft.
     pub(crate) fn name(&self, vote: Vote) {
         if self.named.get().is_none_or(|named| named.leader_id < vote.leader_id) {
             self.named.set(Some(vote));
         }
     }
 
-    /// A node runs anew: it leads nothing that it led before.
+    /// Records that a node has restarted, and so lost any leadership.
     pub(crate) fn restarted(&self, node: u64) {
         let vote = self.raft().server_metrics().borrow_watched().vote;
         let latest = self
@@ -241,8 +244,8 @@ impl Group {
         }
     }
 
-    /// Says how far this leader has committed, when that has stood for a while. A tick sooner or
-    /// later is as good.
+    /// Announces the commit index once it has been stable for a while. The exact timing does not
+    /// matter.
     fn pulse_commit(self: &Rc<Self>) {
         let now = Instant::now();
         let election = &self.election;
@@ -260,7 +263,7 @@ impl Group {
         }
     }
 
-    /// Says to all replicas who leads, and how far it has committed.
+    /// Sends a heartbeat with the commit index to all replicas.
     pub(crate) fn heartbeat(self: &Rc<Self>) {
         let group = self.clone();
         spawn(async move {
@@ -268,7 +271,7 @@ impl Group {
         });
     }
 
-    /// Whether this node's raft is the leader, serving or not.
+    /// Whether openraft is in the leader state, even if the replica is not serving.
     pub(crate) fn is_leader(&self) -> bool {
         self.raft().server_metrics().borrow_watched().state == ServerState::Leader
     }

@@ -1,7 +1,7 @@
-//! Raft frames between nodes: the requests of one group's replica to another's, and the responses.
+//! Raft requests and responses between the replicas of a group.
 //!
-//! A frame is a version byte, a CRC-32 and an archived [`RaftRequest`] or [`RaftResponse`]. Which group it is for, and to
-//! whom the response goes, stands outside, in the link's envelope.
+//! A frame is a version byte, a CRC-32 and an archived [`RaftRequest`] or [`RaftResponse`]. The
+//! link's envelope carries the group ID and routes the response.
 
 use std::collections::BTreeSet;
 
@@ -24,14 +24,14 @@ use crate::{
 
 const VERSION: u8 = 1;
 
-/// An entry as the log keeps it (see `record`).
+/// An entry in its stored form (see `log_record`).
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct WireEntry {
     index: u64,
     record: Vec<u8>,
 }
 
-/// Names one transfer of a snapshot.
+/// Identifies a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct WireTransfer {
     node: u64,
@@ -51,7 +51,7 @@ impl From<WireTransfer> for Transfer {
     }
 }
 
-/// From a replica to another.
+/// A request from one replica to another.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) enum RaftRequest {
     /// AppendEntries; a heartbeat when empty. `log_end`: the last index of the leader's log.
@@ -62,11 +62,11 @@ pub(crate) enum RaftRequest {
         commit: Option<WireLogId>,
         log_end: u64,
     },
-    /// RequestVote, or the question whether a vote would be granted.
+    /// RequestVote or PreVote.
     Vote { vote: WireVote, last: Option<WireLogId>, leadership_transfer: bool, pre: bool },
-    /// The leader wants `to` to lead.
+    /// Transfers leadership to `to`.
     Transfer { from: WireVote, to: u64, last: Option<WireLogId> },
-    /// A snapshot begins.
+    /// Starts a snapshot transfer.
     SnapshotBegin {
         vote: WireVote,
         transfer: WireTransfer,
@@ -74,34 +74,34 @@ pub(crate) enum RaftRequest {
         membership: WireStoredMembership,
         log_end: u64,
     },
-    /// The next chunk of it.
+    /// The next snapshot chunk.
     SnapshotChunk { transfer: WireTransfer, number: u64, chunk: Vec<u8> },
     /// All chunks are sent: install it.
     SnapshotEnd { transfer: WireTransfer, count: u64 },
-    /// The membership at `set_at`, which is committed, does not know the replica that gets this.
+    /// The committed membership at `set_at` no longer includes the receiver.
     Removed { vote: WireVote, set_at: WireLogId },
-    /// Would this replica lead, if the leader wanted it to?
+    /// Checks whether the receiver would accept a leadership transfer.
     Willing,
 }
 
-/// What comes back.
+/// A response to a [`RaftRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) enum RaftResponse {
-    /// All entries are there.
+    /// All entries were appended.
     Appended,
-    /// Entries up to here are there.
+    /// Entries up to this one were appended.
     AppendedTo(Option<WireLogId>),
-    /// The entry before the first is another one.
+    /// The previous log ID does not match.
     Conflict,
     /// The requester is not the leader any more.
     HigherVote(WireVote),
-    /// To a vote.
+    /// The response to a vote or pre-vote.
     Voted { vote: WireVote, granted: bool, last: Option<WireLogId> },
-    /// To a part of a snapshot, to a transfer of leadership, and to the question about one.
+    /// Acknowledges a snapshot part, a leadership transfer or a transfer probe.
     Taken,
-    /// A snapshot is installed or not wanted; the vote tells.
+    /// The snapshot was installed or, if the vote is higher, rejected.
     Installed(WireVote),
-    /// It did not work; it may be tried again.
+    /// A retryable failure.
     Failed(String),
 }
 
@@ -117,8 +117,8 @@ impl RaftRequest {
 
 impl RaftResponse {
     pub(crate) fn encode(&self) -> Bytes {
-        // Serialisation to memory fails for no response of ours; an empty frame would be refused by
-        // the requester as undecodable.
+        // Serializing a response to memory cannot fail, and the requester would reject an empty
+        // frame.
         encode(VERSION, self).unwrap_or_default()
     }
 
@@ -148,8 +148,8 @@ pub(crate) fn append_to_wire(
     })
 }
 
-/// AppendEntries from the wire. What no leader can have sent is refused: openraft trusts its peers
-/// and would take it for a broken invariant of its own.
+/// Decodes and validates AppendEntries. openraft trusts its peers, and would treat an impossible
+/// request as a violation of its own invariants.
 pub(crate) fn append_from_wire(
     vote: WireVote,
     prev: Option<WireLogId>,
@@ -186,15 +186,15 @@ pub(crate) fn append_from_wire(
     Ok(AppendEntriesRequest { vote, prev_log_id: prev, entries, leader_commit: commit })
 }
 
-/// Terms and indexes above this are nobody's: arithmetic on those below does not overflow.
+/// The upper limit for terms and indexes, which keeps arithmetic on them from overflowing.
 pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
-/// Whether a log that this vote's leader knows can hold this position.
+/// Whether this log ID can occur in the log of the vote's leader.
 pub(crate) fn fits(log_id: &RaftLogId, vote: &Vote) -> bool {
     log_id.leader_id <= vote.leader_id && log_id.index < NUMBER_MAX
 }
 
-/// The vote of an established leader.
+/// Validates the vote of an established leader.
 pub(crate) fn leader_vote(vote: WireVote) -> Result<Vote, WireError> {
     if !vote.committed || vote.term >= NUMBER_MAX {
         return Err(WireError::new("a raft frame", "not the vote of a leader"));
@@ -202,7 +202,7 @@ pub(crate) fn leader_vote(vote: WireVote) -> Result<Vote, WireError> {
     Ok(vote.into())
 }
 
-/// The vote of a candidate, and where its log ends.
+/// Validates a candidate's vote and last log ID.
 pub(crate) fn candidate_vote(
     vote: WireVote,
     last: Option<WireLogId>,
@@ -215,7 +215,7 @@ pub(crate) fn candidate_vote(
     Ok((vote.into(), last))
 }
 
-/// A group has voters, and each of its sets of voters does.
+/// Checks that there are one or two voter sets, and that none is empty.
 pub(crate) fn check_membership(membership: &Membership) -> Result<(), WireError> {
     let configs = membership.get_joint_config();
     if configs.is_empty() || configs.len() > 2 || configs.iter().any(BTreeSet::is_empty) {

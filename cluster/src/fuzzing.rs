@@ -1,5 +1,5 @@
-//! What a fuzzer reaches of the formats of this crate: frames of peers, and records of the log.
-//! For fuzzers (`fuzz/fuzz_targets/raft_frame.rs`) and the test below.
+//! Fuzzing entry points for peer frames and log records, used by `fuzz/fuzz_targets/raft_frame.rs`
+//! and the test below.
 
 #![expect(clippy::expect_used, reason = "whoever calls this looks for panics")]
 
@@ -16,13 +16,12 @@ use crate::{
     },
 };
 
-/// A body as frames and memberships carry it: with version and checksum.
+/// Prepends the version and checksum used by frames and memberships.
 fn sealed(body: &[u8]) -> Vec<u8> {
     [&[1], &crc32fast::hash(body).to_be_bytes()[..], body].concat()
 }
 
-/// Reads a body as everything that a peer may send. An error, or the same once it was written and
-/// read again.
+/// Decodes a body as every type that a peer may send. Each must fail or round-trip.
 pub fn frame(body: &[u8]) {
     crate::control::history::fuzz(body);
     let frame = sealed(body);
@@ -44,7 +43,7 @@ pub fn frame(body: &[u8]) {
     }
 }
 
-/// What is done with a request before openraft sees it.
+/// Runs the validation that precedes openraft.
 fn heed(request: RaftRequest) {
     match request {
         RaftRequest::Append { vote, prev, entries, commit, log_end } => {
@@ -71,7 +70,7 @@ fn heed(request: RaftRequest) {
     }
 }
 
-/// Reads bytes as every record of the log.
+/// Decodes bytes as every log record type.
 pub fn record(bytes: &[u8]) {
     if let Ok(mut entry) = decode_entry(7, &Bytes::copy_from_slice(bytes)) {
         let again = encode_entry(&mut entry).expect("what was read can be written");

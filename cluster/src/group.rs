@@ -1,4 +1,4 @@
-//! One group of a shard: its openraft handle and what watches over it.
+//! One Raft group on a shard: its openraft handle, leadership tracking and log compaction.
 
 use std::{
     cell::{Cell, RefCell},
@@ -36,21 +36,21 @@ use crate::{
     types::{EntryBytes, LeaderId, Raft, RaftLogId, TypeConfig, Vote, to_raft},
 };
 
-/// How long proposals wait for a sleeping group to reach a quorum.
+/// How long proposals wait for an idle group to reach a quorum.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long one heartbeat gets to bring the quorum's answers.
+/// How long to wait for the responses to one heartbeat.
 const WAKE_PAUSE: Duration = Duration::from_millis(2);
 
-/// One group of a shard.
+/// The local replica of a Raft group.
 pub(crate) struct Group {
     pub(crate) shared: Rc<Shared>,
     pub(crate) lanes: Rc<Lanes>,
     raft: RefCell<Raft>,
-    /// How often openraft was started anew.
+    /// Incremented each time openraft is restarted.
     seat: Cell<u64>,
     pub(crate) solo: Solo,
     pub(crate) store: LogStore,
-    /// What the store knows without asking the lane.
+    /// The log store's in-memory state.
     pub(crate) log: Rc<RefCell<LogCore>>,
     pub(crate) ballot: Rc<Ballot>,
     pub(crate) acks: Rc<Acks>,
@@ -59,29 +59,29 @@ pub(crate) struct Group {
     pub(crate) positions: Arc<Positions>,
     pub(crate) election: Election,
     pub(crate) progress: RefCell<Progress>,
-    /// The highest vote of an established leader that openraft was given, by a peer or from disk.
+    /// The highest vote of an established leader submitted to openraft.
     pub(crate) named: Cell<Option<Vote>>,
-    /// The leader that is none any more: its node has started again since.
+    /// A leader whose node has since restarted, and so no longer leads.
     pub(crate) gone: Cell<Option<LeaderId>>,
-    /// The lease that the shard was told.
+    /// The lease last reported to the shard.
     pub(crate) lease_ms: Cell<u64>,
-    /// Leadership is being handed over: this replica does not serve any more.
+    /// A leadership transfer is in progress, so this replica is not serving.
     pub(crate) leaving: Cell<bool>,
-    /// A leader says that this replica is none since this membership.
+    /// The membership entry that removed this replica, according to a leader.
     pub(crate) removed: Cell<Option<RaftLogId>>,
-    /// The members are being changed.
+    /// A membership change is in progress.
     pub(crate) changing: Cell<bool>,
-    /// The term in which the shard was told that it leads.
+    /// The term for which leadership was reported to the shard.
     leading: Cell<Option<u64>>,
-    /// The leader and the term that the shard was told.
+    /// The leader and term last reported to the shard.
     told: Cell<(Option<u64>, u64)>,
-    /// The term of this node's own first entry, as of the last review.
+    /// The term of this node's last applied blank entry, as of the last leadership update.
     reviewed: Cell<Option<u64>>,
-    /// Somebody wakes the group already.
+    /// A task is already waking the group.
     waking: Cell<bool>,
-    /// The group has stopped by itself, for good.
+    /// The group has stopped permanently after a fatal error.
     failed: Cell<bool>,
-    /// This node is the only voter, and has a vote.
+    /// This node is the only voter, and may vote.
     alone: Cell<bool>,
     /// The log is being purged.
     compacting: Cell<bool>,
@@ -89,7 +89,7 @@ pub(crate) struct Group {
     last_at_open: Option<RaftLogId>,
 }
 
-/// What a group is made of.
+/// The arguments of [`Group::start`].
 pub(crate) struct Parts {
     pub(crate) shared: Rc<Shared>,
     pub(crate) lanes: Rc<Lanes>,
@@ -159,24 +159,24 @@ impl Group {
         group
     }
 
-    /// The openraft of this group.
+    /// The current openraft handle.
     pub(crate) fn raft(&self) -> Raft {
         self.raft.borrow().clone()
     }
 
-    /// The openraft of this group will be shut down, and the group lives on.
+    /// Detaches the openraft instance, so that shutting it down does not fail the group.
     pub(crate) fn unseat(&self) {
         self.seat.set(self.seat.get() + 1);
     }
 
-    /// Takes another openraft.
+    /// Attaches a new openraft instance.
     pub(crate) fn seat(self: &Rc<Self>, raft: Raft) {
         self.raft.replace(raft);
         let watched = self.clone();
         spawn(async move { watched.watch().await });
     }
 
-    /// Proposes an entry, in the order of the calls.
+    /// Proposes an entry. Call order is preserved.
     pub(crate) fn propose(self: &Rc<Self>, proposal: u64, entry: Bytes) {
         if self.failed.get() {
             self.shared.propose_failed(proposal);
@@ -185,7 +185,7 @@ impl Group {
         }
     }
 
-    /// Proposes it to openraft.
+    /// Proposes an entry through openraft.
     pub(crate) fn propose_raft(self: &Rc<Self>, proposal: u64, entry: Bytes) {
         if self.failed.get() {
             self.shared.propose_failed(proposal);
@@ -198,7 +198,7 @@ impl Group {
         self.shared.begin_proposal();
         let companion = responder::<TypeConfig>(self.shared.clone(), proposal, entry.clone());
         let group = self.clone();
-        // openraft's queue has room, so this is done at the first poll.
+        // openraft's queue has capacity, so this completes on the first poll.
         run_now(async move {
             let written = group.raft().client_write_ff(EntryBytes(entry), Some(companion)).await;
             if let Err(error) = written {
@@ -211,7 +211,7 @@ impl Group {
     pub(crate) fn applied(self: &Rc<Self>, log_id: LogId) {
         self.shared.set_applied(log_id);
         if self.alone.get() {
-            // Nobody will ask for it again.
+            // No follower will need the entry.
             self.log.borrow_mut().forget_to(log_id.index);
         } else if Some(to_raft(log_id)) > self.last_at_open {
             self.positions.note_commit();
@@ -226,7 +226,8 @@ impl Group {
         self.leading.get().is_some()
     }
 
-    /// Whether this replica votes and stands: it knows what it has promised, and so does its disk.
+    /// Whether this replica may vote and campaign: its vote state is intact and no rollback is
+    /// pending.
     pub(crate) fn may_vote(&self) -> bool {
         self.log.borrow().voting().may_vote() && self.positions.ahead() == 0
     }
@@ -235,9 +236,9 @@ impl Group {
         self.alone.get()
     }
 
-    /// Whether this node leads the group, and nobody else belongs to it.
+    /// Whether this node is the leader and the only member.
     pub(crate) fn is_only_member(&self) -> bool {
-        // What is known here may be older than what openraft knows.
+        // The cached flag may lag behind openraft.
         self.alone.get() && {
             let metrics = self.raft().server_metrics();
             let metrics = metrics.borrow_watched();
@@ -248,7 +249,7 @@ impl Group {
         }
     }
 
-    /// Whether openraft was asked to purge the log.
+    /// Whether a log purge is in progress.
     pub(crate) fn is_compacting(&self) -> bool {
         self.compacting.get()
     }
@@ -261,8 +262,8 @@ impl Group {
         !self.failed.get() && !self.shared.is_closed()
     }
 
-    /// Whether this replica is none any more. It may have been taken in anew since it was told so:
-    /// then it knows a newer membership.
+    /// Whether this replica has been removed. If it has been re-added since the notification, it
+    /// knows a newer membership.
     pub(crate) fn is_removed(&self) -> bool {
         let Some(since) = self.removed.get() else { return false };
         let is_out = !self.knows_membership_of(since);
@@ -278,18 +279,18 @@ impl Group {
         *metrics.membership_config.log_id() >= Some(log_id)
     }
 
-    /// This node leads and serves, or knows who leads.
+    /// Whether this node is the serving leader or knows a remote leader.
     pub(crate) fn is_ready(&self) -> bool {
         let leader = self.raft().server_metrics().borrow_watched().current_leader;
         self.runs()
             && (self.is_leading() || leader.is_some_and(|leader| leader != self.shared.node))
     }
 
-    /// Tells the shard whether it leads, and who does. It leads when openraft says so and the shard
-    /// has applied the first entry of that term, before which reads could miss what an earlier
-    /// leader committed; and not any more once it hands leadership over.
+    /// Reports leadership changes to the shard. A replica serves once openraft is leader and the
+    /// shard has applied the term's first entry; before that, reads could miss entries committed by
+    /// an earlier leader. It stops serving when a transfer starts.
     pub(crate) fn review(&self) {
-        // This node leads on while openraft starts anew.
+        // Leadership is retained while openraft restarts.
         if self.solo.is_returning() && self.runs() {
             return;
         }
@@ -327,7 +328,7 @@ impl Group {
         self.router.set(self.shared.group, leader, self.is_ready());
     }
 
-    /// openraft leads in a new term, and nobody has led since the one before.
+    /// Carries leadership into openraft's new term; there was no other leader in between.
     pub(crate) fn lead_on(&self) {
         let term = self.shared.led_term();
         if self.leading.get().is_some() && term.is_some() {
@@ -335,17 +336,17 @@ impl Group {
         }
     }
 
-    /// Nobody leads in the term of a refusal, and slots that have left this node go on in earlier ones: their leaders
-    /// would be taken for old.
+    /// Hides the term of a fencing vote from the shard. That term has no leader, and groups that
+    /// have moved off this node continue in lower terms, so their leaders would appear stale.
     fn term_to_tell(&self, leader: Option<u64>, term: u64) -> u64 {
         let (told, told_term) = self.told.get();
         let is_refusal = self.log.borrow().vote().is_some_and(|vote| is_refusal(&vote));
         let led_here = told == Some(self.shared.node);
-        // That this node leads no more is news in the next term.
+        // Losing local leadership is reported in the next term.
         if leader.is_none() && is_refusal { told_term + u64::from(led_here) } else { term }
     }
 
-    /// Whoever is the only voter needs to hear from nobody.
+    /// A sole voter has an infinite lease.
     fn review_lone_lease(&self) {
         if self.alone.get() && self.is_leading() && self.lease_ms.replace(u64::MAX) != u64::MAX {
             self.shared.emit(Event::Leases(vec![(self.shared.slot, u64::MAX)]));
@@ -364,10 +365,10 @@ impl Group {
                 Some(voter) => voter == self.shared.node && voters.next().is_none(),
             }
         };
-        // The log that a replica gets anew may begin with the time when there was no other.
+        // A replica that is catching up may replay a membership in which it was the only voter.
         let alone = alone && self.log.borrow().voting().may_vote();
         self.alone.set(alone);
-        // It was for ever, and is no longer.
+        // Revoke the infinite lease.
         if !alone && self.lease_ms.get() == u64::MAX {
             self.lease_ms.set(0);
             self.shared.emit(Event::Leases(vec![(self.shared.slot, 0)]));
@@ -382,7 +383,8 @@ impl Group {
             self.review_members();
             self.review();
             self.go_on_solo();
-            // By a learner: no clock runs for a voter that is alone, and nobody else stands.
+            // Fenced by a learner. A sole voter has no election timer, and no other replica will
+            // campaign.
             if self.alone.get() && self.is_refused() {
                 self.elect_if_alone().await;
             }
@@ -405,7 +407,7 @@ impl Group {
         self.forget_solo();
     }
 
-    /// Starts an election at once if this node is the only voter.
+    /// Starts an election immediately if this node is the only voter.
     pub(crate) async fn elect_if_alone(&self) {
         if !self.log.borrow().voting().may_vote() {
             return;
@@ -423,8 +425,8 @@ impl Group {
         }
     }
 
-    /// Wakes a group that has not heard from its quorum for longer than its lease, and proposes
-    /// again what it refused.
+    /// Wakes a group whose openraft lease expired while it was idle, and resubmits the rejected
+    /// proposals.
     async fn wake(self: Rc<Self>) {
         if self.waking.replace(true) {
             return;
@@ -444,13 +446,13 @@ impl Group {
             for (proposal, entry) in self.shared.take_asleep() {
                 self.submit(proposal, entry);
             }
-            // Those that are refused again are back before this ends.
+            // Proposals that are rejected again are requeued during this sleep.
             Runtime::sleep(WAKE_PAUSE).await;
         }
     }
 
-    /// The effects of the entries up to `durable` are safe without the log: forgets all but the
-    /// last `keep` of them.
+    /// Purges the log up to `durable`, whose effects are fsynced in the state store, but retains
+    /// the last `keep` entries.
     pub(crate) fn compact(self: &Rc<Self>, durable: LogId, keep: u64, batch: u64) {
         self.shared.durable.set(Some(durable));
         let upto = durable.index.saturating_sub(keep);
@@ -488,7 +490,7 @@ impl Group {
         self.raft().trigger().purge_log(upto).await.map_err(|error| error.to_string())
     }
 
-    /// Stops the group. What it has not committed is lost to its callers, not to the log.
+    /// Stops the group. Uncommitted proposals fail, but may remain in the log.
     pub(crate) async fn shutdown(&self) {
         self.shared.close();
         self.forget_solo();
@@ -498,8 +500,8 @@ impl Group {
     }
 }
 
-/// Polls a future once, at once, and leaves the rest, if any, to a task. So what the future does
-/// before it first waits happens in the order of the calls.
+/// Polls a future immediately and spawns it if it is pending, so that the work before its first
+/// suspension runs in call order.
 pub(crate) fn run_now<F: Future<Output = ()> + 'static>(future: F) {
     let mut future: Pin<Box<F>> = Box::pin(future);
     let mut context = Context::from_waker(Waker::noop());

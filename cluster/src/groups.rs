@@ -1,4 +1,4 @@
-//! All groups of a shard.
+//! The Raft groups of one shard: configuration, proposals and log retention.
 
 use std::{
     cell::{Cell, RefCell},
@@ -32,35 +32,38 @@ use crate::{
 
 /// A year.
 const ENDLESS_MS: u64 = 365 * 24 * 3_600 * 1_000;
-/// Pauses of a leader that can't reach a replica, until its links are up again.
+/// A leader's backoff for an unreachable replica; reset when its links come up.
 const BACKOFF: &str = "50ms 100ms ...1s";
 
-/// How groups behave. Times in milliseconds, sizes in bytes, counts in entries.
+/// Raft group tuning. Times are in milliseconds, sizes in bytes and counts in entries.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// For so long after a ping of a leader's node this node helps nobody to replace that leader.
+    /// After a ping from a leader's node, this node withholds its vote from other candidates for
+    /// this long.
     pub promise_ms: u64,
-    /// For so long after it sent a ping that was answered a leader relies on that promise. Less
-    /// than `promise_ms` by what two clocks may differ in that time.
+    /// How long a leader relies on that promise, from when it sent an acknowledged ping. Less than
+    /// `promise_ms` by the allowed clock drift.
     pub lease_ms: u64,
-    /// How long the response to a request may take.
+    /// The request timeout.
     pub response_ms: u64,
-    /// How much of each group's log stays in memory. A group of one forgets what is applied.
+    /// The size of each group's in-memory log tail. A single-voter group evicts applied entries.
     pub tail_size_max: usize,
-    /// How much is read from the log lane, or sent to a follower, at a time.
+    /// The maximum size of one log read, or of one batch sent to a follower.
     pub read_size_max: usize,
-    /// Entries that stay in the log behind the durable position, for followers that are late.
+    /// Entries retained before the durable position, for lagging followers.
     pub keep_count: u64,
-    /// The same when there is no follower, unless the log has grown by `BUSY_SIZE` since it was purged.
+    /// Entries retained by a single-voter group, unless the log has grown by `BUSY_SIZE` since the
+    /// last purge.
     pub keep_count_alone: u64,
-    /// The log is purged when it can shrink by so many entries, with the same exception.
+    /// The minimum number of entries per purge, with the same exception.
     pub purge_count_min: u64,
-    /// Makes the dice of elections fall differently.
+    /// Seeds the election jitter.
     pub seed: u64,
 }
 
-/// A group of one whose log has grown by so many bytes since it was purged keeps only so many entries: those that stay in a
-/// write-ahead log for long are written a second time, into the database.
+/// A single-voter group whose log has grown by this many bytes since the last purge retains only
+/// `KEEP_COUNT_BUSY` entries. Entries that stay in the write-ahead log for long are written a
+/// second time, into the database.
 const BUSY_SIZE: usize = 128 << 10;
 const KEEP_COUNT_BUSY: u64 = 4;
 
@@ -80,50 +83,50 @@ impl Default for Options {
     }
 }
 
-/// What the groups of a shard are made of.
+/// The dependencies of a shard's groups.
 pub struct Setup {
     pub node: NodeId,
-    /// The log lane.
+    /// The Raft log store.
     pub log: Arc<dyn LogStorage>,
-    /// The state lane.
+    /// The state store.
     pub state: Arc<dyn StateStorage>,
     /// This shard's write-ahead log, if it has one and is driven by `io_uring`.
     pub wal: Option<(Wal, File)>,
-    /// This shard's completion queue. Answers whose token [`Groups::owns`] go to
+    /// This shard's completion queue. Completions whose token [`Groups::owns`] go to
     /// [`Groups::on_completion`].
     pub completions: CompletionSender,
     /// The shard's inbox.
     pub sink: Sink,
-    /// The way to other nodes; [`crate::NoPeers`] when there are none.
+    /// The transport to other nodes; [`crate::NoPeers`] if there are none.
     pub transport: Rc<dyn Transport>,
-    /// Where leaders are noted for the whole node.
+    /// The node-wide leader table.
     pub router: Router,
-    /// How far the disk is, for the whole node.
+    /// The node-wide disk positions.
     pub positions: Arc<Positions>,
-    /// How groups behave.
+    /// Tuning options.
     pub options: Options,
 }
 
-/// Why groups can't run.
+/// A failure to configure or open groups.
 #[derive(Debug, thiserror::Error)]
 pub enum GroupsError {
-    /// A fault in [`Options`].
+    /// Invalid [`Options`].
     #[error("the settings of the groups contradict each other: {0}")]
     Options(#[from] openraft::ConfigError),
-    /// The shard can't write its log.
+    /// The shard cannot write its log.
     #[error("the write-ahead log can't be used: {0}")]
     Wal(io::Error),
-    /// The storage could not be read, or holds something else.
+    /// The storage is unreadable or holds invalid data.
     #[error("{group} can't be read: {error}")]
     Storage {
-        /// Which group.
+        /// The affected group.
         group: GroupId,
         error: io::Error,
     },
-    /// openraft would not start on what was read.
+    /// openraft failed to start on the stored state.
     #[error("{group} can't start: {reason}")]
     Raft {
-        /// Which group.
+        /// The affected group.
         group: GroupId,
         reason: String,
     },
@@ -135,54 +138,55 @@ pub(crate) struct Inner {
     pub(crate) lanes: Rc<Lanes>,
     pub(crate) liveness: Rc<Liveness>,
     pub(crate) groups: RefCell<BTreeMap<GroupId, Rc<Group>>>,
-    /// The disk has gone back: this node makes no groups of a new cluster any more.
+    /// The disk was rolled back, so this node must no longer bootstrap groups.
     pub(crate) is_distrusted: Cell<bool>,
-    /// Groups that are being opened or closed: the shard applies what openraft replays before it exists, and what it
-    /// was given last.
+    /// Groups being opened or closed. The shard still applies their entries: those that openraft
+    /// replays on startup, and those dispatched before closing.
     pub(crate) opening: RefCell<BTreeMap<GroupId, Rc<Shared>>>,
-    /// Groups that are being opened, from the first look at the disk on.
+    /// Groups being opened, starting from the first disk read.
     pub(crate) busy: RefCell<BTreeSet<GroupId>>,
-    /// Frames for groups that are being opened because of them.
+    /// Frames queued while the group that they address is being opened.
     pub(crate) waiting: RefCell<BTreeMap<GroupId, Vec<Waiting>>>,
     pub(crate) transfers: Rc<Cell<u64>>,
-    /// Nothing is opened any more.
+    /// Set at shutdown; no more groups are opened.
     pub(crate) closed: Cell<bool>,
 }
 
-/// A frame, and who wants the answer.
+/// A frame and its response callback.
 pub(crate) type Waiting = (Bytes, Box<dyn FnOnce(Bytes)>);
 
-/// The groups of one shard. A shard view: lives on the shard's thread; clones are handles to the same.
+/// The Raft groups of one shard. Confined to the shard's thread; clones share state.
 ///
-/// The owner must keep three things going for it: answers of the lanes come to
-/// [`Groups::on_completion`], events of the sink reach the shard, and the shard's
-/// [`Effect::Applied`](jindou_core::effect::Effect::Applied) comes to [`Groups::applied`] — also
-/// while [`Groups::open`] is under way, which replays what the state store has not seen.
+/// The owner must pass storage completions to [`Groups::on_completion`], sink events to the shard,
+/// and the shard's [`Effect::Applied`](jindou_core::effect::Effect::Applied) to
+/// [`Groups::applied`]. That includes during [`Groups::open`], which replays the entries missing
+/// from the state store.
 #[derive(Clone)]
 pub struct Groups(pub(crate) Rc<Inner>);
 
 impl Groups {
-    /// No groups yet.
+    /// Creates an empty set of groups.
     pub fn new(mut setup: Setup) -> Result<Self, GroupsError> {
         let options = &setup.options;
         let config = Config {
             cluster_name: "jindou".into(),
-            // To openraft it is the time in which appends are answered, and the next one that for
-            // votes; the last is the length of its leases. Ours take the place of those, so
-            // theirs must never end: a leader whose group slept takes a proposal at once.
+            // openraft uses `heartbeat_interval` as the append timeout, `election_timeout_min` as
+            // the vote timeout and `election_timeout_max` as its lease. Our leases replace its own,
+            // which must never expire, so that the leader of an idle group accepts proposals
+            // immediately.
             heartbeat_interval: options.response_ms,
-            // A heartbeat tells of a commit, however short the last answer ago.
+            // Heartbeats announce commits, so a recent response must not suppress them.
             heartbeat_min_interval: Some(0),
             election_timeout_min: options.response_ms.saturating_add(1),
             election_timeout_max: ENDLESS_MS.max(options.response_ms.saturating_add(2)),
-            // A node that starts leads in a new term, or not at all: its first entry then shows
-            // that everything before it is committed.
+            // A restarted node must win a new term. Its first entry then proves that all earlier
+            // ones are committed.
             enable_leader_restore: Some(false),
-            // A follower that has lost its log gets it again. Otherwise openraft panics, and a
-            // peer must not be able to stop us; whether such a peer may still vote is decided
-            // where peers are let in.
+            // Re-replicate to a follower that lost its log. Otherwise openraft panics, and a peer
+            // must not be able to crash this node. Peer admission decides whether that follower may
+            // still vote.
             allow_log_reversion: Some(true),
-            // Groups have no clocks: see `election`.
+            // `group::election` replaces openraft's timers.
             enable_tick: false,
             backoff: BACKOFF.into(),
             snapshot_policy: SnapshotPolicy::Never,
@@ -214,8 +218,8 @@ impl Groups {
         })))
     }
 
-    /// [`Effect::Propose`](jindou_core::effect::Effect::Propose). If it does not go through,
-    /// [`Event::ProposeFailed`] comes, once.
+    /// Handles [`Effect::Propose`](jindou_core::effect::Effect::Propose). A failure emits
+    /// [`Event::ProposeFailed`] exactly once.
     pub fn propose(&self, slot: SlotId, proposal: u64, entry: Bytes) {
         match self.group(slot) {
             Some(group) => group.propose(proposal, entry),
@@ -232,20 +236,20 @@ impl Groups {
         }
     }
 
-    /// Whether the answer with this token is for [`Groups::on_completion`]. Other users of the
+    /// Whether a completion token belongs to [`Groups::on_completion`]. Other users of the
     /// completion queue choose tokens below 2^63.
     pub fn owns(token: u64) -> bool {
         token & TOKEN_BIT != 0
     }
 
-    /// An answer of a lane has come. Runs callbacks and wakes tasks, no more: call it for all
-    /// that has come, then let the tasks have a turn.
+    /// Handles a storage completion. This only runs callbacks and wakes tasks: call it for all
+    /// pending completions, then yield.
     pub fn on_completion(&self, token: u64, result: Result<Outcome, StorageError>) {
         self.0.lanes.on_completion(token, result);
     }
 
-    /// These slots' states are durable up to these entries ([`jindou_storage::OnSynced`]): their
-    /// logs may shrink. Slots of other shards are ignored.
+    /// Compacts the logs of groups whose state is durable up to the given entries
+    /// ([`jindou_storage::OnSynced`]). Groups of other shards are ignored.
     pub fn synced(&self, moved: &[(SlotId, LogId)]) {
         let options = &self.0.setup.options;
         for (slot, durable) in moved {
@@ -262,35 +266,35 @@ impl Groups {
         }
     }
 
-    /// Groups that are open.
+    /// The number of open groups.
     pub fn count(&self) -> usize {
         self.0.groups.borrow().len()
     }
 
-    /// Groups that this node leads and serves, or whose leader on another node it knows.
+    /// The number of groups that this node serves as leader, or whose remote leader it knows.
     pub fn ready(&self) -> usize {
         let groups = self.0.groups.borrow();
         groups.values().filter(|group| group.is_ready()).count()
     }
 
-    /// Groups that have stopped by themselves: their log or state can't be trusted.
+    /// The number of groups stopped by a fatal error; their log or state cannot be trusted.
     pub fn failed(&self) -> usize {
         let groups = self.0.groups.borrow();
         groups.values().filter(|group| group.has_failed()).count()
     }
 
-    /// How often a replica of this shard stood for election since the start, because it heard of
-    /// no leader; elections that were lost or given up count too.
+    /// The number of campaigns that this shard's replicas have started for lack of a leader,
+    /// including lost and abandoned ones.
     pub fn elections(&self) -> u64 {
         self.0.liveness.elections.get()
     }
 
-    /// Whether the shard was told that it leads a slot.
+    /// Whether the shard has been notified that it leads a group.
     pub fn is_leading(&self, slot: SlotId) -> bool {
         self.group(slot).is_some_and(|group| group.is_leading())
     }
 
-    /// Stops all groups. Proposals under way fail; what is in the log stays.
+    /// Stops all groups. In-flight proposals fail; the log is preserved.
     pub async fn shutdown(&self) {
         self.0.closed.set(true);
         self.0.waiting.take();

@@ -1,4 +1,4 @@
-//! What a replica does with the frames of its peers.
+//! Handles incoming Raft frames: appends, votes, leadership transfers and snapshots.
 
 use std::rc::Rc;
 
@@ -32,13 +32,14 @@ use crate::{
 };
 
 impl Groups {
-    /// Answers one frame. The request is with openraft (or the lane) after the first poll.
+    /// Handles one frame. The first poll submits the request to openraft or to storage.
     pub(crate) async fn answer(&self, group: Rc<Group>, frame: Bytes) -> Bytes {
         let request = match RaftRequest::decode(&frame) {
             Ok(request) => request,
             Err(error) => return RaftResponse::Failed(error.to_string()).encode(),
         };
-        // Who was left out while it was away asks for such a vote again and again. It changes nothing.
+        // A replica removed while offline keeps sending pre-votes. They change no state, so they do
+        // not need openraft.
         let is_question = matches!(request, RaftRequest::Vote { pre: true, .. });
         let _engaged = if is_question { None } else { Some(self.engage(&group).await) };
         match group.perform(request).await {
@@ -48,14 +49,14 @@ impl Groups {
     }
 }
 
-/// The response to a frame for a group that is not here.
+/// The response for a group that is not open on this node.
 pub(crate) fn no_such_group(group: GroupId) -> Bytes {
     RaftResponse::Failed(format!("{group} is not here")).encode()
 }
 
-/// Whether whoever asks for this vote has itself voted in a later term than `own`. A leader must hear
-/// of that: the others follow it and refuse the candidate, which in turn takes nothing from it, and a
-/// group in which nothing is proposed would stay so for ever.
+/// Whether a pre-vote candidate has already voted in a later term than `own`. The leader must find
+/// out: its followers reject the candidate, the candidate rejects the leader, and an idle group
+/// would stay that way forever.
 fn is_past(asked: &Vote, own: &Vote) -> bool {
     asked.leader_id.term > own.leader_id.term.saturating_add(1)
 }
@@ -126,7 +127,7 @@ impl Group {
         }
     }
 
-    /// Whether this replica takes leadership over.
+    /// Checks that this replica can accept a leadership transfer.
     fn ensure_willing(&self) -> Result<(), String> {
         if self.is_paused() {
             return Err("the disk of this node is full".into());
@@ -158,8 +159,8 @@ impl Group {
         }
     }
 
-    /// The answer of one that does not help. If it does not know its votes, it names nobody, and may count as one that
-    /// agrees ([`crate::ballot`]).
+    /// Builds a vote rejection. A replica without vote state responds with `NO_NODE`, and may then
+    /// count towards the quorum ([`crate::ballot`]).
     fn refusal(&self) -> RaftResponse {
         let log = self.log.borrow();
         let mut vote = log.vote().unwrap_or_else(no_vote);
@@ -169,8 +170,8 @@ impl Group {
         RaftResponse::Voted { vote: vote.into(), granted: false, last: log.last().map(Into::into) }
     }
 
-    /// Whether this replica would vote. It remembers nothing; but it may find that it should stand
-    /// itself.
+    /// Handles a pre-vote. Nothing is persisted, but this replica's own campaign may be
+    /// rescheduled.
     async fn answer_pre_vote(
         &self,
         vote: Vote,
@@ -182,7 +183,8 @@ impl Group {
             let _ = self.raft().trigger().heartbeat().await;
         }
         if let Some(until) = self.bound_until(candidate) {
-            // The candidate's node heard the leader a moment before this one did.
+            // The leader's last ping may have reached the candidate slightly earlier than this
+            // node.
             if until > Instant::now() + PATIENCE {
                 return Ok(self.refusal());
             }
@@ -214,13 +216,13 @@ impl Group {
         if bound || !self.may_vote() {
             return Ok(self.refusal());
         }
-        // From here on it is as if the leader had asked for it: openraft's own lease has no end.
+        // Mark it as a leadership transfer to bypass openraft's own lease, which is infinite.
         let request = VoteRequest::<TypeConfig> { vote, last_log_id, leadership_transfer: true };
         Ok(self.raft().vote(request).await.map_err(text)?.into())
     }
 
-    /// A leader says that this replica is none. It is believed when its membership is newer than
-    /// what is known here.
+    /// Handles a removal notification. It is accepted only if its membership is newer than the
+    /// local one.
     fn removed(&self, vote: Vote, set_at: WireLogId) -> Result<RaftResponse, String> {
         self.not_from_here(&vote)?;
         let set_at: RaftLogId = set_at.into();
@@ -234,7 +236,7 @@ impl Group {
         Ok(RaftResponse::Taken)
     }
 
-    /// Two committed entries can't have one index; openraft would panic.
+    /// Two different committed entries cannot share an index; openraft would panic.
     fn contradicts_nothing(&self, meta: &SnapshotMeta) -> Result<(), String> {
         let committed = self.raft().data_metrics().borrow_watched().local_committed;
         let index = |log_id: Option<RaftLogId>| log_id.map(|log_id| log_id.index);
@@ -346,8 +348,8 @@ impl Group {
     }
 }
 
-/// openraft takes a snapshot that no leader can have made for a broken invariant and panics; here
-/// it is a peer's fault.
+/// Rejects impossible snapshot metadata as a peer error. openraft would treat it as an invariant
+/// violation and panic.
 fn check_meta(vote: &Vote, meta: &SnapshotMeta) -> Result<(), String> {
     let last: RaftLogId = meta.last_log_id.ok_or("a snapshot of nothing")?;
     let membership: &StoredMembership = &meta.last_membership;

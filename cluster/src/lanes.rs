@@ -1,4 +1,4 @@
-//! Requests to the storage lanes: a token goes with each, and finds who waits when it comes back.
+//! Asynchronous requests to the storage threads. A token matches each completion to its waiter.
 
 use std::{
     cell::RefCell,
@@ -28,32 +28,31 @@ use crate::{
     wal::WalWriter,
 };
 
-/// Pauses before a read that failed for want of something is tried again.
+/// Backoff for reads that fail from resource exhaustion.
 const READ_PAUSES_MS: [u64; 5] = [10, 50, 250, 1_000, 3_000];
 
-/// While the state lane is this far behind, nothing more is applied: a replay is faster than any
-/// disk.
+/// Applying pauses while the state store's queue exceeds this size: replay is faster than any disk.
 const STATE_QUEUE_SIZE_MAX: usize = 64 << 20;
 
 /// Every token of this crate has this bit, so that others can share the completion queue.
 pub(crate) const TOKEN_BIT: u64 = 1 << 63;
 
-/// Who writes a log without openraft.
+/// The durability callback for appends that bypass openraft.
 pub(crate) trait OnDurable {
-    /// The log is durable up to an index, or never will be.
+    /// Called when the log is durable up to `index`, or the write has failed.
     fn on_durable(self: Rc<Self>, index: u64, result: Result<(), StorageError>);
 }
 
 pub(crate) enum Waiting {
-    /// openraft's callback of an append. It can't leave this thread.
+    /// openraft's append callback, which cannot leave this thread.
     Flushed(IOFlushed<TypeConfig>),
-    /// The group that has appended up to an index.
+    /// A single-node group, and the last index that it appended.
     Solo(Rc<dyn OnDurable>, u64),
     /// A task.
     Task(oneshot::Sender<Result<Outcome, StorageError>>),
-    /// The next append to the group: nobody else is told.
+    /// The group's next append waits for this request.
     Append(GroupId),
-    /// Nobody: only a failure is of interest, and that comes with the next append.
+    /// No waiter: only a failure matters, and the next append reports it.
     Nobody,
 }
 
@@ -76,8 +75,8 @@ impl Waiting {
     }
 }
 
-/// Who waits, by token. Some answers take as long as the installation of a snapshot, and thousands
-/// come meanwhile.
+/// Waiters by token. A snapshot installation can stay pending while thousands of later requests
+/// complete.
 struct Table {
     next: u64,
     waiting: BTreeMap<u64, Waiting>,
@@ -91,13 +90,13 @@ impl Table {
         token
     }
 
-    /// `None`: it was answered before.
+    /// Returns `None` if the request has already completed.
     fn take(&mut self, token: u64) -> Option<Waiting> {
         self.waiting.remove(&token)
     }
 }
 
-/// A shard's end of the lanes.
+/// A shard's client for the storage threads.
 pub(crate) struct Lanes {
     pub(crate) node: u64,
     pub(crate) log: Arc<dyn LogStorage>,
@@ -106,11 +105,11 @@ pub(crate) struct Lanes {
     table: RefCell<Table>,
     /// The shard's write-ahead log, if it has one: appends go there.
     wal: Option<Rc<WalWriter>>,
-    /// How many requests have to be done before the next append to a group.
+    /// Per group, the number of requests that must complete before the next append.
     first: RefCell<BTreeMap<GroupId, usize>>,
-    /// Who waits for the next answer.
+    /// Tasks waiting for the next completion.
     room: RefCell<Vec<oneshot::Sender<()>>>,
-    /// Which group gets a snapshot.
+    /// Serializes incoming snapshots.
     pub(crate) turns: Turns,
 }
 
@@ -139,8 +138,7 @@ impl Lanes {
         self.table.borrow_mut().add(waiting)
     }
 
-    /// Makes a request and waits for the answer. The request is made at the call, not when the
-    /// future is polled first.
+    /// Submits a request immediately, not on the first poll, and returns a future for its result.
     pub(crate) fn ask(&self, request: impl FnOnce(&Self, Done)) -> PendingOutcome {
         let (sender, receiver) = oneshot::channel();
         let token = self.add(Waiting::Task(sender));
@@ -148,8 +146,8 @@ impl Lanes {
         PendingOutcome(receiver)
     }
 
-    /// Asks for what openraft needs: it ends the group, and so the node, when it does not get it. What fails for want of
-    /// memory or open files is tried again.
+    /// Reads for openraft, where a failure stops the group and thus the node. Retries if memory or
+    /// file descriptors are exhausted.
     pub(crate) async fn read(
         &self,
         request: impl Fn(&Self, Done),
@@ -166,21 +164,22 @@ impl Lanes {
         self.ask(&request).await
     }
 
-    /// Makes a request whose answer nobody waits for.
+    /// Submits a request without waiting for its result.
     pub(crate) fn tell(&self, request: impl FnOnce(&Self, Done)) {
         let token = self.add(Waiting::Nobody);
         request(self, self.completions.done(token));
     }
 
-    /// Makes a request of a group's log without which nothing that is appended to it later may be durable.
+    /// Submits a log request that must be durable before any later append to the group.
     pub(crate) fn tell_first(&self, group: GroupId, request: impl FnOnce(&Self, Done)) {
         *self.first.borrow_mut().entry(group).or_default() += 1;
         let token = self.add(Waiting::Append(group));
         request(self, self.completions.done(token));
     }
 
-    /// Waits until everything that was appended before is durable. openraft keeps one mark for votes and appends: a vote that
-    /// is durable makes it count every earlier append, too, and the log lane may be faster than the write-ahead log.
+    /// Waits until all earlier appends are durable. openraft tracks votes and appends with one
+    /// watermark, so a durable vote makes it count every earlier append, and the log thread may be
+    /// faster than the write-ahead log.
     pub(crate) async fn settle(&self) {
         if let Some(wal) = &self.wal {
             let (sender, written) = oneshot::channel();
@@ -189,9 +188,10 @@ impl Lanes {
         }
     }
 
-    /// Appends to a group's log. A vote that comes with the entries is there after a crash if they are, and only then; whoever
-    /// has one has waited for [`Self::settle`]. Answers `waiting` when they are durable. Returns when they are taken, which is
-    /// at once unless much waits.
+    /// Appends to a group's log and completes the waiter once the entries are durable. An
+    /// accompanying vote is written atomically with them; its caller must have awaited
+    /// [`Self::flush_wal`]. Returns once the entries are queued, which is immediate unless the
+    /// queue is full.
     pub(crate) async fn append(
         &self,
         group: GroupId,
@@ -207,20 +207,20 @@ impl Lanes {
                 wal.append(group, entries, waiting).await;
             }
             Some(_) => {
-                // A vote is as new as it was when this was called.
+                // Do not wait with a vote, which could become stale.
                 if vote.is_none() {
                     self.settle().await;
                 }
                 let (sender, appended) = oneshot::channel();
                 self.append_by_lane(group, entries, vote, Waiting::Task(sender)).await;
-                // What comes next must not overtake it either.
+                // Later appends must not overtake this one either.
                 waiting.answer(appended.await.unwrap_or(Err(StorageError::Closed)));
             }
             None => self.append_by_lane(group, entries, vote, waiting).await,
         }
     }
 
-    /// Ends with an answer of a lane.
+    /// Resolves at the next storage completion.
     fn next_answer(&self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.room.borrow_mut().push(sender);
@@ -241,20 +241,20 @@ impl Lanes {
                 Ok(()) => return,
                 Err(full) => entries = full.entries,
             }
-            // An answer of this shard shows that there may be room; other shards' answers are
-            // not seen here, hence the pause as well.
+            // A completion may mean free queue space. Other shards' completions are not visible
+            // here, so poll as well.
             Runtime::select2(self.next_answer(), Runtime::sleep(Duration::from_millis(1))).await;
         }
     }
 
-    /// Waits until the state lane can take more. Nothing is applied before.
+    /// Backpressure for apply: waits until the state store's queue has capacity.
     pub(crate) async fn wait_for_state(&self, group: &Shared) {
         while self.state.queue_size() > STATE_QUEUE_SIZE_MAX && !group.is_closed() {
             Runtime::sleep(Duration::from_millis(1)).await;
         }
     }
 
-    /// An answer has come.
+    /// Dispatches a completion to its waiter.
     pub(crate) fn on_completion(&self, token: u64, result: Result<Outcome, StorageError>) {
         let waiting = self.table.borrow_mut().take(token);
         if let Some(Waiting::Append(group)) = &waiting {
@@ -271,7 +271,7 @@ impl Lanes {
     }
 }
 
-/// Ends when a lane has answered.
+/// The future result of a storage request.
 pub(crate) struct PendingOutcome(oneshot::Receiver<Result<Outcome, StorageError>>);
 
 impl Future for PendingOutcome {
@@ -283,7 +283,7 @@ impl Future for PendingOutcome {
     }
 }
 
-/// What an answer of the wrong kind is: a fault of ours.
+/// The error for a completion of the wrong kind, which indicates a bug.
 pub(crate) fn unexpected(outcome: &Outcome) -> io::Error {
     io::Error::other(format!("the storage gave another answer: {outcome:?}"))
 }

@@ -1,4 +1,4 @@
-//! How long a leader is sure that nobody else leads.
+//! Leader leases: the time during which no other leader can be elected.
 
 use std::{
     cell::RefCell,
@@ -14,21 +14,22 @@ use crate::{
     types::{LeaderId, Vote},
 };
 
-/// What the replicas of a group have acknowledged to this one as their leader.
+/// The last append that each replica acknowledged to this leader.
 ///
-/// openraft counts an answer for whatever it had to send by then, and not all of that is sent ([`crate::network`]).
+/// openraft credits a response to everything that it had queued by then, but not all of that is
+/// sent ([`crate::network`]).
 #[derive(Default)]
 pub(crate) struct Acks(RefCell<BTreeMap<u64, (LeaderId, Instant)>>);
 
 impl Acks {
-    /// A replica has taken an append that was sent then.
+    /// Records that a replica acknowledged an append sent at `sent`.
     pub(crate) fn note(&self, replica: u64, leader: &Vote, sent: Instant) {
         let mut acks = self.0.borrow_mut();
         let ack = acks.entry(replica).or_insert((leader.leader_id, sent));
         *ack = (*ack).max((leader.leader_id, sent));
     }
 
-    /// When the last append was sent that the replica has taken from this leader.
+    /// The send time of the last append that the replica acknowledged to this leader.
     fn last(&self, replica: u64, leader: &Vote) -> Option<Instant> {
         let (by, sent) = *self.0.borrow().get(&replica)?;
         (by == leader.leader_id).then_some(sent)
@@ -36,13 +37,12 @@ impl Acks {
 }
 
 impl Group {
-    /// Until when (milliseconds of the owner's clock) no other leader can have been elected;
-    /// 0 when this replica does not serve, `u64::MAX` when nobody else votes.
+    /// The lease expiry, in milliseconds of the owner's clock: 0 if this replica is not serving,
+    /// `u64::MAX` if it is the sole voter.
     ///
-    /// A voter counts with the last ping that it answered, provided that it has acknowledged an
-    /// append of this term since its answers have come without a gap: then it follows this leader,
-    /// and has promised to go on doing so. A majority, this node included, is needed in each set of
-    /// voters.
+    /// A voter contributes its last acknowledged ping, provided that it acknowledged an append of
+    /// this term during its current unbroken streak of ping responses. It then follows this leader
+    /// and has promised to keep doing so. Each voter set needs a majority, counting this node.
     pub(crate) fn compute_lease(&self, liveness: &Liveness) -> u64 {
         if !self.is_leading() {
             return 0;
@@ -69,7 +69,7 @@ impl Group {
     }
 }
 
-/// The oldest of the newest answers that make a majority together with this node.
+/// The latest send time acknowledged by a majority, counting this node.
 fn quorum_answered(
     node: u64,
     voters: &BTreeSet<u64>,

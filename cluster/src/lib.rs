@@ -1,9 +1,9 @@
-//! Replication: a Raft group per slot, and one for the cluster's own state.
+//! Replication: the Raft groups that hold the slots, and the metadata group.
 //!
-//! This crate owns openraft; no other names it. It turns the shard's proposals into committed
-//! entries and gives them back to the shard in order. It will never know a socket (a
-//! [`Transport`] carries frames), a file (the lanes of `jindou-storage` keep log and state), a
-//! rule of messaging (entries are bytes here), or whether its time is real.
+//! This is the only crate that depends on openraft. It turns a shard's proposals into committed
+//! entries and returns them to the shard in order. It is independent of sockets (a [`Transport`]
+//! carries frames), files (`jindou-storage` keeps the log and state), messaging rules (entries are
+//! opaque bytes) and whether time is real or simulated.
 //!
 //! ```text
 //!   shard ── Propose ──► Groups ──► openraft ──► log_store ──► log ──────┐ on disk
@@ -14,15 +14,15 @@
 //!     └── Committed ◄───────┴──── state_machine     on_completion ◄──────┘
 //! ```
 //!
-//! A group whose only member is this node writes its log without openraft (`solo`).
+//! A group whose only member is this node writes its log without openraft (`group::single_node`).
 //!
-//! Who belongs to the cluster, and what each node is to hold, is decided in [`control`].
+//! [`control`] manages cluster membership and replica placement.
 //!
-//! Groups have no clocks. The links tell which nodes live (`liveness`); from that follow elections
-//! (`election`), whom a replica may help (`inbound`), and how long a leader may answer from memory
-//! (`lease`). An idle group says nothing.
+//! Groups have no timers of their own. Link pings establish which nodes are alive
+//! (`multi_raft::liveness`). That drives elections (`group::election`), vote granting
+//! (`group::inbound`) and read leases (`group::lease`). An idle group sends no messages.
 //!
-//! A group lives on its shard: nothing here is `Send`, and one thread runs all of it.
+//! A group runs entirely on its shard's thread, and is not `Send`.
 
 mod ballot;
 mod barrier;

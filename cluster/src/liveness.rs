@@ -1,14 +1,14 @@
-//! Which nodes are alive, as far as one shard has heard.
+//! A shard's view of which nodes are alive.
 //!
-//! Liveness is of nodes, not of groups: the links ping, and every group of the shard draws its
-//! conclusions. Two directions, two uses:
+//! Liveness is tracked per node, not per group: links exchange pings, and all groups on the shard
+//! share the result.
 //!
-//! - A ping that came **in** is a promise: for a while this node helps nobody to replace the groups'
-//!   leaders on the node that pinged.
-//! - A ping that was **answered** proves that such a promise was made, and not before the ping was
-//!   sent: it is what a leader's lease is made of.
+//! - A **received** ping starts a promise: for a while, this node will not vote to replace leaders
+//!   on the sender.
+//! - An **acknowledged** ping proves that such a promise started after it was sent. Leases are
+//!   built on this.
 //!
-//! Promises are kept in this node's own time, leases in the leader's; only lengths are compared.
+//! Promises use this node's clock and leases the leader's; only durations are compared.
 
 use std::{
     cell::{Cell, RefCell},
@@ -23,33 +23,34 @@ use crate::runtime::Instant;
 
 #[derive(Default)]
 struct Peer {
-    /// When the last ping of the node came in.
+    /// When the node's last ping arrived.
     heard: Option<Instant>,
     /// The links to the node are up.
     up: bool,
-    /// When the last answered ping was sent (milliseconds of [`Liveness::now_ms`]).
+    /// When the last acknowledged ping was sent (milliseconds of [`Liveness::now_ms`]).
     answered_ms: Option<u64>,
-    /// Since when answers have come without a gap in which the node's promise may have lapsed.
+    /// The start of the current streak of acknowledgements, during which the node's promise cannot
+    /// have lapsed.
     since: Option<Instant>,
 }
 
 pub(crate) struct Liveness {
-    /// When the node started. What it promised before, it does not know.
+    /// When this node started. Earlier promises are unknown.
     pub(crate) started: Instant,
     pub(crate) promise: Duration,
     pub(crate) lease: Duration,
     /// See [`crate::pause`].
     pub(crate) is_replication_paused: Cell<bool>,
-    /// A moment of the owner's clock and of the runtime's.
+    /// Simultaneous readings of the owner's clock and the runtime's.
     clock: Cell<(u64, Instant)>,
     peers: RefCell<BTreeMap<u64, Peer>>,
-    /// How often a replica of the shard stood for election since the start.
+    /// Campaigns started by this shard's replicas.
     pub(crate) elections: Cell<u64>,
-    /// This node stops: it takes no leadership over.
+    /// This node is shutting down and rejects leadership transfers.
     pub(crate) retiring: Cell<bool>,
     /// See [`crate::Groups::avoid_leading`].
     pub(crate) avoided_until_ms: Cell<u64>,
-    /// Nodes that are to lead nothing.
+    /// Nodes excluded from leadership.
     pub(crate) drained: RefCell<BTreeSet<NodeId>>,
 }
 
@@ -70,42 +71,42 @@ impl Liveness {
         }
     }
 
-    /// The owner's clock shows this.
+    /// Records a reading of the owner's clock.
     pub(crate) fn observe(&self, now_ms: u64) {
         self.clock.set((now_ms, Instant::now()));
     }
 
-    /// What the owner's clock shows, about. Never ahead of it by more than the clocks drift.
+    /// Estimates the owner's clock. Never ahead of it by more than the drift between the clocks.
     pub(crate) fn now_ms(&self) -> u64 {
         let (ms, at) = self.clock.get();
         ms.saturating_add(millis(at.elapsed()))
     }
 
-    /// The owner's clock at a moment of the runtime's.
+    /// Converts a runtime instant to the owner's clock.
     pub(crate) fn ms_at(&self, at: Instant) -> u64 {
         let left = at.saturating_duration_since(Instant::now());
         self.now_ms().saturating_add(millis(left))
     }
 
-    /// A ping of a node has come in.
+    /// Records a ping from a node.
     pub(crate) fn heard(&self, node: u64) {
         self.peers.borrow_mut().entry(node).or_default().heard = Some(Instant::now());
     }
 
-    /// Until when nobody is helped to replace this node, if it was ever heard.
+    /// When the promise to a node expires; `None` if it has never pinged.
     pub(crate) fn promised_until(&self, node: u64) -> Option<Instant> {
         self.peers.borrow().get(&node)?.heard.map(|heard| heard + self.promise)
     }
 
-    /// A ping that was sent at `sent_ms` was answered. Returns whether a new run of answers
-    /// begins: what the groups knew of the node's votes is void.
+    /// Records the acknowledgement of a ping sent at `sent_ms`. Returns whether this starts a new
+    /// streak, which invalidates the groups' knowledge of the node's votes.
     pub(crate) fn answered(&self, node: u64, sent_ms: u64) -> bool {
         let now_ms = self.now_ms();
         let mut peers = self.peers.borrow_mut();
         let peer = peers.entry(node).or_default();
-        // The node had promised until `answered_ms` and the length of a promise, at least. If this
-        // answer is here before, the promise has not lapsed in between. Half the difference to a
-        // lease is kept for clocks that differ in speed, and for calls that come late.
+        // The previous promise lasts at least until `acked_ms` plus its duration, so it has not
+        // lapsed if this acknowledgement arrives earlier. Half the difference between promise and
+        // lease is a margin for clock drift and late calls.
         let margin = self.promise.saturating_sub(self.lease) / 2;
         let lapses_ms = peer.answered_ms.map(|ms| ms + millis(self.promise.saturating_sub(margin)));
         let goes_on = peer.since.is_some() && lapses_ms.is_some_and(|lapses| now_ms <= lapses);
@@ -118,7 +119,8 @@ impl Liveness {
         !goes_on
     }
 
-    /// Since when the node has answered without a gap, and when the last answered ping was sent.
+    /// The start of the node's acknowledgement streak, and the send time of its last acknowledged
+    /// ping.
     pub(crate) fn run_of(&self, node: u64) -> Option<(Instant, u64)> {
         let peers = self.peers.borrow();
         let peer = peers.get(&node)?;
@@ -133,7 +135,7 @@ impl Liveness {
         peer.since = None;
     }
 
-    /// Whether the node can be talked to: its links are up, or it was heard a moment ago.
+    /// Whether the node is reachable: its links are up, or it pinged recently.
     pub(crate) fn is_live(&self, node: u64) -> bool {
         let heard = self.promised_until(node).is_some_and(|until| Instant::now() < until);
         heard || self.peers.borrow().get(&node).is_some_and(|peer| peer.up)
@@ -144,7 +146,7 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Dice of one group: elections must not be in step. Nothing secret; the same for the same seed.
+/// A deterministic, non-cryptographic RNG that desynchronizes elections.
 pub(crate) struct Dice(Cell<u64>);
 
 impl Dice {
@@ -178,7 +180,7 @@ mod tests {
     #[test]
     fn a_run_of_answers_ends_with_a_gap_and_with_the_links() {
         Runtime::new(1).block_on(async {
-            // A thousand times what nodes have: the clock runs while this does.
+            // A thousand times the production values, because real time passes during the test.
             let liveness = Liveness::new(Duration::from_secs(600), Duration::from_secs(450));
             liveness.observe(1_000_000);
             assert!(liveness.answered(2, 990_000));

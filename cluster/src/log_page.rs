@@ -1,4 +1,4 @@
-//! A look at a group's log, for operators. What stands in the entries stays bytes here.
+//! Paged reads of a group's log, for operators. Entry contents are not decoded.
 
 use std::ops::Range;
 
@@ -14,28 +14,27 @@ pub struct LogItem {
     pub index: u64,
     /// The term of the leader that proposed it.
     pub term: u64,
-    /// What it holds.
+    /// The payload.
     pub content: LogContent,
 }
 
-/// What an entry holds.
+/// An entry's payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogContent {
-    /// Nothing: a leader's first.
+    /// The empty first entry of a leader's term.
     Blank,
     /// An encoded entry of the shard.
     Entry(Bytes),
-    /// The group's members.
+    /// A membership change.
     Members,
 }
 
 impl Groups {
-    /// The entries of this node's replica with an index in `range`, ascending, those that are not
-    /// purged: as many from the front as one read of the log gives, and at least one if there is
-    /// any.
+    /// Reads unpurged local entries in `range`, ascending: as many as one log read returns, and at
+    /// least one if any exists.
     ///
     /// # Errors
-    /// A text for the operator: there is no replica here, or the log can't be read.
+    /// An operator-facing message if there is no local replica or the log is unreadable.
     pub async fn log_page(&self, slot: SlotId, range: Range<u64>) -> Result<Vec<LogItem>, String> {
         let group = self.group(slot).ok_or("this node has no replica of the slot")?;
         let mut log = group.store.clone();

@@ -1,8 +1,10 @@
-//! A group's log, as openraft sees it: the newest entries in memory, all of them in the log lane.
+//! openraft's log store: the newest entries are cached in memory, and all are kept by the log
+//! thread.
 //!
-//! Entries are readable when `append` returns and durable when its callback fires ([`Lanes::append`]);
-//! only then does openraft count this replica. The lane performs the requests of one group in order,
-//! reads included, so an entry that has left memory can be read back before it is durable.
+//! Entries are readable when `append` returns and durable when its callback fires
+//! ([`StorageClient::append`]); only then does openraft count this replica. The log thread runs a
+//! group's requests in order, including reads, so an evicted entry can be read back before it is
+//! durable.
 
 use std::{
     cell::RefCell,
@@ -31,18 +33,18 @@ use crate::{
     voting::VotingState,
 };
 
-/// What is known of a group's log without asking the lane.
+/// The in-memory state of a group's log.
 #[derive(Debug, Default)]
 pub(crate) struct LogCore {
     vote: Option<Vote>,
-    /// Whether this replica may vote; kept with the vote.
+    /// Whether this replica may vote; persisted with the vote.
     voting: VotingState,
     committed: Option<RaftLogId>,
     purged: Option<RaftLogId>,
     last: Option<RaftLogId>,
     /// The lowest index that can be read, if any.
     first: u64,
-    /// The newest entries without holes, the last of which is `last`.
+    /// The newest entries, consecutive and ending at `last`.
     tail: VecDeque<RaftEntry>,
     tail_size: usize,
     /// Bytes that were appended since the last purge.
@@ -50,7 +52,7 @@ pub(crate) struct LogCore {
 }
 
 impl LogCore {
-    /// What the lane found at a start.
+    /// Restores the state loaded at startup.
     pub(crate) fn restore(stored: &Stored) -> io::Result<Self> {
         let vote = stored.vote.as_deref().map(decode_vote).transpose().map_err(invalid)?;
         let mut core = Self {
@@ -78,7 +80,8 @@ impl LogCore {
             }
             core.push(entry);
         }
-        // The mark may be on disk before the entries; those that are missing come again.
+        // The commit marker may reach the disk before its entries; missing ones are replicated
+        // again.
         core.committed = core.committed.min(core.last);
         core.first = stored.first.unwrap_or(0);
         if core.last.map(|last| last.index) != stored.last.or(core.purged.map(|p| p.index)) {
@@ -107,8 +110,8 @@ impl LogCore {
         self.voting
     }
 
-    /// Changes what this replica may do. Returns the bytes to save when that must be remembered:
-    /// without a vote there is nothing to forget, and the next one that is saved tells.
+    /// Sets the voting state. Returns the bytes to persist, if any. Without a vote there is nothing
+    /// to save yet; the next saved vote includes the state.
     pub(crate) fn set_voting(&mut self, voting: VotingState) -> Option<Bytes> {
         if std::mem::replace(&mut self.voting, voting) == voting {
             return None;
@@ -116,7 +119,7 @@ impl LogCore {
         self.saved_vote()
     }
 
-    /// The bytes of the vote, and of whether this replica may vote.
+    /// Encodes the vote and the voting state.
     fn saved_vote(&self) -> Option<Bytes> {
         self.vote.map(|vote| encode_vote(&vote, self.voting))
     }
@@ -146,14 +149,14 @@ impl LogCore {
         }
     }
 
-    /// Cuts the tail to a size; the rest is in the lane.
+    /// Evicts the oldest cached entries until the tail fits the limit.
     pub(crate) fn bound(&mut self, tail_size_max: usize) {
         while self.tail_size > tail_size_max {
             self.forget_first();
         }
     }
 
-    /// Forgets the entries up to `index` that are in memory.
+    /// Evicts cached entries up to `index`.
     pub(crate) fn forget_to(&mut self, index: u64) {
         while self.tail.front().is_some_and(|first| first.log_id.index <= index) {
             self.forget_first();
@@ -197,7 +200,7 @@ impl LogCore {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        // A log of which nothing is purged begins with 0 or 1.
+        // An unpurged log starts at index 0 or 1.
         let begin = self.purged.map_or(self.first.min(1), |purged| purged.index + 1);
         let start = asked.max(begin);
         let end = end.min(self.last.map_or(0, |last| last.index + 1));
@@ -207,12 +210,12 @@ impl LogCore {
         Ok(Part { start, end, is_cut: asked < start && self.purged.is_some() })
     }
 
-    /// Where the part in memory begins.
+    /// The index of the first cached entry.
     fn tail_first(&self) -> u64 {
         self.tail.front().map_or(u64::MAX, |first| first.log_id.index)
     }
 
-    /// Entries in memory from `start` to before `end`, as many as fit and at least one.
+    /// Cached entries in `start..end`: up to `size_max` bytes, and at least one.
     fn in_memory(&self, start: u64, end: u64, size_max: usize) -> Vec<RaftEntry> {
         let skip = usize::try_from(start - self.tail_first().min(start)).unwrap_or(usize::MAX);
         let mut size = 0usize;
@@ -229,12 +232,12 @@ impl LogCore {
     }
 }
 
-/// A range as far as the log holds it.
+/// The part of a requested range that the log holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Part {
     start: u64,
     end: u64,
-    /// Whether entries were asked for that are purged.
+    /// Whether the request included purged entries.
     is_cut: bool,
 }
 
@@ -252,7 +255,7 @@ fn hole(index: u64) -> io::Error {
     invalid(format!("the log has a hole before index {index}"))
 }
 
-/// The bounds of a group's log in memory and per read, in bytes.
+/// Size limits for the cached tail and for each read, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
     pub(crate) tail_size_max: usize,
@@ -286,7 +289,7 @@ impl LogStore {
         self.core.clone()
     }
 
-    /// Appends entries, and answers `waiting` when they are durable.
+    /// Appends entries, and completes the waiter once they are durable.
     pub(crate) async fn write(
         &self,
         entries: impl IntoIterator<Item = RaftEntry>,
@@ -312,12 +315,12 @@ impl LogStore {
             // It may have changed meanwhile.
             voting = self.core.borrow().saved_vote();
         }
-        // With the entries: they are not looked at again after a crash.
+        // Written atomically with the entries, which are not inspected again after a crash.
         self.lanes.append(self.group, records, voting, waiting).await;
         Ok(())
     }
 
-    /// Entries from `start` to before `end`, which exist: as many as fit and at least one.
+    /// Reads existing entries in `start..end`: up to `size_max` bytes, and at least one.
     async fn read_some(&self, start: u64, end: u64, size_max: usize) -> io::Result<Vec<RaftEntry>> {
         let tail_first = {
             let core = self.core.borrow();
@@ -368,7 +371,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(entries)
     }
 
-    /// In pieces, so that applying a long log does not hold it in memory. What is to be applied must
+    /// Reads in batches, so that applying a long log does not hold it all in memory. The range must
     /// not be purged.
     async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug>(
         &mut self,
@@ -406,8 +409,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
         let Part { start, end, is_cut } = self.core.borrow().part(&(start..end))?;
-        // Who needs what is purged gets a snapshot. A follower must not get what comes behind it; an
-        // error would end the group, though only a leader that was deposed can ask so late.
+        // A follower that needs purged entries gets a snapshot, and must not receive the later
+        // entries. An error would stop the group, although only a deposed leader can make such a
+        // late request.
         if start >= end || is_cut {
             return Ok(Vec::new());
         }
@@ -432,7 +436,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        // At once: whoever saves the standing meanwhile must not bring an older vote back.
+        // Update first, so that a concurrent save of the voting state cannot restore an older vote.
         self.core.borrow_mut().vote = Some(*vote);
         self.lanes.settle().await;
         let bytes = encode_vote(vote, self.core.borrow().voting);
@@ -488,7 +492,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             lanes.log.purge_to(self.group.0, log_id.index, encode_log_id(&log_id), done);
         };
         if is_ahead {
-            // What is appended next would have a hole before it.
+            // Otherwise the next append would follow a gap.
             self.lanes.tell_first(self.group, purge);
         } else {
             // Entries that come back after a crash are purged again.
@@ -522,7 +526,7 @@ mod tests {
         assert_eq!(core.committed.map(|at| at.index), Some(10));
     }
 
-    /// A follower that got what is behind a gap would count it as the whole.
+    /// A follower that received the entries after a gap would consider its log complete.
     #[test]
     fn a_gap_before_the_first_entry_is_an_error() {
         let at = |index| to_raft(LogId { term: 3, node: 1, index });

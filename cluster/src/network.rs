@@ -1,5 +1,4 @@
-//! openraft's network over a [`Transport`]: requests out, responses back. With one member it is never
-//! called.
+//! Implements openraft's network over a [`Transport`]. Unused while a group has one member.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -51,7 +50,7 @@ use crate::{
     wire::{WireError, WireVote},
 };
 
-/// AppendEntries of one group and target that may be under way at a time.
+/// The maximum number of in-flight AppendEntries per group and target.
 const PIPELINE_COUNT_MAX: usize = 16;
 /// No further one is read from the log while this many bytes of entries are unacknowledged.
 const PIPELINE_SIZE_MAX: usize = 1 << 20;
@@ -59,31 +58,30 @@ const PIPELINE_SIZE_MAX: usize = 1 << 20;
 const ANNOUNCED_SIZE: usize = 16 << 10;
 /// How often during its timeout a request checks for a backlog.
 const BACKLOG_CHECK_COUNT: u32 = 4;
-/// A chunk of a snapshot must be taken within this time.
+/// The timeout for one snapshot chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// The installation of a snapshot must end within this time. A large slot takes many minutes, and whoever gives up sends
-/// all of it again. When the other node is gone, so is the link, which ends the wait at once.
+/// The timeout for installing a snapshot. A large group takes many minutes, and a timeout resends
+/// everything. If the peer dies, its link closes and ends the wait immediately.
 const INSTALL_TIMEOUT: Duration = Duration::from_hours(24);
 
-/// Why a request got no response.
+/// A request that got no response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TransportError {
     /// There is no link to the node; the group backs off.
     #[error("node {0:?} can't be reached")]
     Unreachable(NodeId),
-    /// The link broke; it may be tried again at once.
+    /// The link failed; the request may be retried immediately.
     #[error("the link failed: {0}")]
     Broken(String),
 }
 
-/// Carries raft frames to other nodes. A shard view: called on the shard's thread.
+/// Carries Raft frames to other nodes. Called on the shard's thread.
 ///
-/// Frames of one group to one node arrive in the order of the calls. So `call` queues the frame
-/// when it is called, not when its future is first polled. A future that is dropped forgets the
-/// response.
+/// Frames for one group and node arrive in call order, so `call` must queue the frame immediately,
+/// not when its future is first polled. Dropping the future discards the response.
 pub trait Transport: 'static {
-    /// Sends a frame to a group's replica on another node, whose [`crate::Groups::receive`] makes
-    /// the response. Timing out is the caller's business.
+    /// Sends a frame to a group's replica on another node, where [`crate::Groups::receive`]
+    /// responds. The caller is responsible for timeouts.
     fn call(
         &self,
         to: NodeId,
@@ -98,7 +96,7 @@ pub trait Transport: 'static {
     }
 }
 
-/// The transport of a node without peers: nobody can be reached.
+/// The transport of a node without peers: every node is unreachable.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoPeers;
 
@@ -114,7 +112,7 @@ impl Transport for NoPeers {
     }
 }
 
-/// Makes the peers of one group.
+/// Creates the replica clients of one group.
 pub(crate) struct Peers {
     pub(crate) node: u64,
     pub(crate) group: GroupId,
@@ -126,7 +124,7 @@ pub(crate) struct Peers {
     pub(crate) acks: Rc<Acks>,
 }
 
-/// One replica of one group on another node.
+/// A client for one remote replica.
 pub(crate) struct Peer {
     node: u64,
     group: GroupId,
@@ -217,7 +215,7 @@ fn payload_size(entry: &RaftEntry) -> usize {
 }
 
 impl Peer {
-    /// Sends a request now; the future brings the response.
+    /// Sends a request immediately and returns a future for the response.
     fn send(
         &self,
         action: RPCTypes,
@@ -268,7 +266,7 @@ impl Peer {
                     acks.note(target, &own, sent);
                     Ok(AppendEntriesResponse::Success)
                 }
-                // No more than was sent, and no less than was there.
+                // The match must lie between the previous entry and the last one sent.
                 RaftResponse::AppendedTo(to) if (prev..=last).contains(&to.map(Into::into)) => {
                     acks.note(target, &own, sent);
                     Ok(AppendEntriesResponse::PartialSuccess(to.map(Into::into)))
@@ -394,8 +392,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         self.append(request, option.hard_ttl()).await
     }
 
-    /// Pipelined: a request leaves before the one before it is answered. The first one that does
-    /// not succeed whole ends the stream.
+    /// Pipelines the requests. The first one that does not fully succeed ends the stream.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -409,12 +406,13 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     {
         let timeout = option.hard_ttl();
         let (is_cluster, ballot) = (self.group == GroupId::CLUSTER, self.ballot.clone());
-        // Each stream begins with a request that asks something. So does that of a heartbeat, which has no other.
+        // A stream's first request always needs a response. For a heartbeat it is the only request.
         let mut is_first = true;
         let calls = input
             .filter(move |request| {
-                // After that, one without entries only tells of a commit. The next entries do that, too, or a heartbeat
-                // (`election`). But nodes act upon what the cluster's own group says, and a lone voter sends no heartbeats.
+                // Later empty requests only carry the commit index, as the next entries or a
+                // heartbeat will (`election`). They are still sent for the metadata group, whose
+                // commits nodes act on, and by a sole voter, which sends no heartbeats.
                 let is_needed =
                     !request.entries.is_empty() || is_cluster || ballot.has_lone_voter();
                 ready(mem::take(&mut is_first) || is_needed)
@@ -490,7 +488,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 }
 
-/// Whether a vote is a reason to step down: another leader's, and a later one.
+/// Whether a vote requires stepping down: it is higher and names another node.
 fn is_higher(vote: &WireVote, own: &Vote) -> bool {
     vote.term < NUMBER_MAX && vote.node != own.leader_id.node_id && Vote::from(*vote) > *own
 }

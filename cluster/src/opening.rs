@@ -1,4 +1,4 @@
-//! How groups come to be open: at a start, as a new cluster, or because a leader speaks to them.
+//! Opening and closing groups: at startup, at bootstrap, or on a frame from a peer.
 
 use std::{
     cell::RefCell,
@@ -39,21 +39,21 @@ use crate::{
     voting::VotingState,
 };
 
-/// The next replica in line makes a new group when the one before it has not, after so long.
+/// Each replica waits this long for its predecessor in placement order to initialize a new group.
 const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(1_500);
-/// Frames that wait for a group to be opened. The requester tries again.
+/// The maximum number of frames queued while a group opens. Senders retry the rest.
 const WAITING_COUNT_MAX: usize = 64;
 
-/// Who wants a group.
+/// The trigger for opening a group.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Opener {
-    /// The owner, who knows what the node is.
+    /// The local owner, which knows the node's role.
     Owner,
     /// A peer's frame.
     Peer,
 }
 
-/// A group is being opened, until this is dropped.
+/// Marks a group as being opened or closed until dropped.
 struct Busy<'a>(&'a RefCell<BTreeSet<GroupId>>, GroupId);
 
 impl<'a> Busy<'a> {
@@ -78,17 +78,16 @@ struct Loaded {
 }
 
 impl Groups {
-    /// Opens the groups of these slots, all at once: reads what the lanes hold, gives the shard
-    /// [`Event::SlotOpened`], and replays what it has not applied but the log knows as committed.
-    /// A group whose only voter is this node then elects itself; [`Event::Leading`] follows.
+    /// Opens groups concurrently: loads their stored state, emits [`Event::SlotOpened`] and replays
+    /// committed entries that are not applied. A sole voter then elects itself, and
+    /// [`Event::Leading`] follows.
     pub async fn open(&self, slots: &[SlotId]) -> Result<(), GroupsError> {
         let open = |slot: &SlotId| self.open_one(GroupId::of(*slot), Opener::Owner);
         try_join_all(slots.iter().map(open)).await?;
         Ok(())
     }
 
-    /// Opens those of these slots' groups of which there is something on disk. Returns them: none
-    /// on a node that is new, or whose disk is.
+    /// Opens and returns those of the given groups that exist on disk: none on a new node or disk.
     pub async fn open_stored(&self, slots: &[SlotId]) -> Result<Vec<SlotId>, GroupsError> {
         let stored = slots.iter().map(|slot| async {
             let id = GroupId::of(*slot);
@@ -108,7 +107,7 @@ impl Groups {
         Ok(stored)
     }
 
-    /// Opens a group, once: whoever comes second waits for the first.
+    /// Opens a group once. Concurrent callers wait for the first.
     async fn open_one(&self, id: GroupId, opener: Opener) -> Result<(), GroupsError> {
         while self.0.busy.borrow().contains(&id) {
             Runtime::sleep(Duration::from_millis(1)).await;
@@ -136,7 +135,7 @@ impl Groups {
             self.start_raft(store.clone(), ballot.clone(), acks.clone(), state_machine).await;
         inner.opening.borrow_mut().remove(&id);
         let raft = started?;
-        // What was promised before the node started has ended by then.
+        // Any promise made before the restart has expired by then.
         let free_at = (!fresh).then(|| inner.liveness.started + inner.liveness.promise);
         let vote = core.borrow().vote();
         let seed = options.seed ^ (node << 20) ^ u64::from(id.0);
@@ -185,7 +184,7 @@ impl Groups {
         Box::pin(start.map_err(move |error| GroupsError::Raft { group, reason: error.to_string() }))
     }
 
-    /// Reads both lanes and opens the slot in the shard.
+    /// Loads the log and state, and opens the group in the shard.
     async fn load(&self, id: GroupId, opener: Opener) -> io::Result<Loaded> {
         let inner = &self.0;
         let (slot, tail_size) = (id.slot(), inner.setup.options.tail_size_max / 16);
@@ -201,7 +200,7 @@ impl Groups {
         if fresh && opener == Opener::Peer {
             core.set_voting(VotingState::BLANK);
         }
-        // What is purged stands nowhere but in the state.
+        // Purged entries survive only in the state store.
         let (purged, applied) = (core.purged_index(), opened.rows.applied.map(|last| last.index));
         if purged > applied {
             return Err(io::Error::new(
@@ -231,8 +230,8 @@ impl Groups {
         Ok(Loaded { core, state_machine, shared, fresh })
     }
 
-    /// Makes a cluster of these members out of groups that have never had any; others stay as
-    /// they are. On several nodes it must be called with the same members.
+    /// Initializes all open, uninitialized groups with these members. Every node must pass the same
+    /// members.
     pub async fn bootstrap(&self, members: &BTreeMap<NodeId, Node>) -> Result<(), GroupsError> {
         let members: BTreeMap<u64, Node> =
             members.iter().map(|(id, node)| (id.0, node.clone())).collect();
@@ -241,15 +240,14 @@ impl Groups {
         Ok(())
     }
 
-    /// Makes a new cluster: each of these slots' groups with the voters that
-    /// [`placement::replicas`] gives it, the cluster's own group with the first five nodes. Opens
-    /// those groups of which this node is a replica, and no others. Groups that have members
-    /// already stay as they are.
+    /// Bootstraps a cluster. Each group gets the voters chosen by [`placement::replicas`], and the
+    /// metadata group the first five nodes. Only groups with a local replica are opened;
+    /// initialized groups are unchanged.
     ///
-    /// All nodes call it with the same nodes and count. It is for the caller to know that none of
-    /// them was part of a cluster before: a replica that a peer's frame has opened meanwhile may
-    /// vote from here on. The replica that should lead first makes the group; the others make it
-    /// when that one does not. [`Groups::tick`] must run.
+    /// All nodes must pass the same nodes and count. The caller must ensure that none belonged to a
+    /// cluster before, because a replica already opened by a peer's frame gains the right to vote.
+    /// The preferred leader initializes each group, with the other replicas as fallbacks.
+    /// [`Groups::tick`] must be running.
     pub async fn bootstrap_placed(
         &self,
         slots: &[SlotId],
@@ -277,7 +275,7 @@ impl Groups {
             };
             let may_vote = group.log.borrow().voting().may_vote();
             if self.0.is_distrusted.get() {
-                // An old copy of a disk on which the cluster had just begun: it has promised things since.
+                // The disk is a copy made during bootstrap, and the replica has voted since.
                 if may_vote {
                     group.set_voting(VotingState::BLANK);
                 }
@@ -308,11 +306,11 @@ impl Groups {
         Ok(())
     }
 
-    /// A frame of a peer ([`Transport::call`]) for a group of this shard. `respond` gets the
-    /// frame that goes back. Frames of one group and peer are taken in the order of the calls.
+    /// Handles a peer's frame ([`Transport::call`]) and passes the response to `respond`. Frames
+    /// for one group from one peer are handled in call order.
     ///
-    /// A group that is not open is opened: from disk, or, if there is nothing, as a replica that
-    /// does not vote or stand until its log shows that it was made a voter after this.
+    /// A closed group is opened from disk. If nothing is stored, the replica may not vote or
+    /// campaign until its log shows that it was subsequently made a voter.
     pub fn receive(&self, group: GroupId, frame: Bytes, respond: impl FnOnce(Bytes) + 'static) {
         let inner = &self.0;
         let waits = inner.waiting.borrow().contains_key(&group);
@@ -362,17 +360,17 @@ impl Groups {
         }
     }
 
-    /// Closes a group of which this node is no replica any more. What it has on disk stays there
-    /// and is as good as before should the node become a replica again.
+    /// Closes a group from which this node was removed. Its data stays on disk and remains valid if
+    /// the node is re-added.
     pub async fn close(&self, slot: SlotId) {
         let id = GroupId::of(slot);
         let group = self.0.groups.borrow_mut().remove(&id);
         if let Some(group) = group {
-            // Nobody opens it anew while the old replica may still write.
+            // Prevent reopening while the old replica may still write.
             let _busy = Busy::start(&self.0.busy, id);
             self.0.opening.borrow_mut().insert(id, group.shared.clone());
             group.shutdown().await;
-            // Whoever opens it reads the rows: what the shard was given must be in them.
+            // Reopening reads the rows, so they must include every dispatched entry.
             group.shared.settled().await;
             self.0.opening.borrow_mut().remove(&id);
         }
@@ -388,7 +386,7 @@ async fn initialize(group: &Group, members: &BTreeMap<u64, Node>) -> Result<(), 
         return Ok(());
     }
     match group.raft().initialize(members.clone()).await {
-        // A peer was faster: the group has heard of a vote already.
+        // A peer initialized the group first, and its vote has already arrived.
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
         Err(error) => {
             Err(GroupsError::Raft { group: group.shared.group, reason: error.to_string() })

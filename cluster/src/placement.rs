@@ -1,4 +1,4 @@
-//! Which nodes hold which slot.
+//! Replica placement: which nodes hold which Raft group.
 
 mod observed;
 mod plan;
@@ -8,11 +8,11 @@ use jindou_core::id::{NodeId, SlotId};
 pub use observed::Observed;
 pub use plan::{NodeStatus, Placed, Step, next_steps};
 
-/// The cluster's own group has at most so many voters; every other node copies it.
+/// The maximum number of voters in the metadata group. All other nodes are learners.
 pub(crate) const CLUSTER_VOTER_COUNT_MAX: usize = 5;
 
-/// How many replicas a slot has on so many nodes, unless configured: as many as tolerate the most
-/// failures without a useless one, at most five.
+/// The default replica count for a cluster size: the best fault tolerance without a redundant
+/// replica, up to five.
 pub fn replica_count(node_count: usize) -> usize {
     match node_count {
         0..=2 => node_count,
@@ -21,14 +21,15 @@ pub fn replica_count(node_count: usize) -> usize {
     }
 }
 
-/// The nodes that hold a slot, the one that should lead first. Depends on nothing but its
-/// arguments, so every node finds the same; leaders and replicas are spread evenly, over the shards of the nodes, too.
-/// `nodes` in ascending order.
+/// The nodes that hold a group, preferred leader first. Deterministic, so every node computes the
+/// same result. Leaders and replicas are spread evenly over nodes and their shards. `nodes` must be
+/// ascending.
 pub fn replicas(slot: SlotId, nodes: &[NodeId], replica_count: usize) -> Vec<NodeId> {
     let (slot, count) = (usize::from(slot.0), nodes.len().max(1));
     let holders = nodes.iter().cycle().skip(slot % count).take(replica_count.min(nodes.len()));
     let mut replicas: Vec<NodeId> = holders.copied().collect();
-    // A slot's shard is its number modulo their count: with as many shards as nodes one would lead all.
+    // A group's shard is its ID modulo the shard count. Without rotation, and with as many shards
+    // as nodes, one shard would lead all of a node's groups.
     let turns = slot / count % replicas.len().max(1);
     replicas.rotate_left(turns);
     replicas

@@ -10,7 +10,7 @@ use crate::group::Group;
 /// How long a leader may apply nothing while work is pending, and how far a follower may be behind.
 const TIMEOUT_MS: u64 = 3_000;
 
-/// What a leader has observed in its current term.
+/// A leader's observations in its current term.
 #[derive(Default)]
 pub(crate) struct Progress {
     now_ms: u64,

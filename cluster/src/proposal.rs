@@ -1,5 +1,5 @@
-//! What becomes of a proposal: nothing is said when it commits (the shard sees its entry come
-//! by), and exactly one word when it does not.
+//! Proposal outcomes. A commit needs no notification, because the shard sees the entry; a failure
+//! is reported exactly once.
 
 use std::rc::Rc;
 
@@ -10,21 +10,20 @@ use openraft::{
     raft::{ClientWriteResult, responder::Responder},
 };
 
-/// How openraft answered.
+/// openraft's response to a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// The entry is committed.
     Committed,
-    /// The leader did not take it because it has not heard from a quorum for a while (a group
-    /// that slept): wake the group and propose again.
+    /// The group was idle and the leader has no recent quorum contact: wake it and retry.
     LeaseExpired,
-    /// It is not committed by this leader, or that is not known.
+    /// This leader did not commit the entry, or the outcome is unknown.
     Failed,
 }
 
-/// Who is told about proposals that did not go through.
+/// Receives proposal outcomes.
 pub(crate) trait Proposals {
-    /// openraft has answered one, however.
+    /// Called for every outcome.
     fn answered(&self);
     /// `verdict` is never `Committed`.
     fn refused(&self, proposal: u64, entry: Bytes, verdict: Verdict);
@@ -37,9 +36,9 @@ struct Waiting<T> {
     judge: fn(T) -> Verdict,
 }
 
-/// Goes with a proposal through openraft. Dropped without an answer (the group stopped), it says
-/// that the proposal failed. Boxed, since openraft keeps a ring of 8,192 of them per group, whose
-/// every place is touched in time.
+/// Accompanies a proposal through openraft, and reports failure if dropped without a result (the
+/// group stopped). Boxed, because openraft keeps a ring of 8,192 per group and eventually touches
+/// all of it.
 pub(crate) struct WriteResponder<T>(Option<Box<Waiting<T>>>);
 
 impl<T> Waiting<T> {
@@ -68,7 +67,7 @@ impl<C: RaftTypeConfig, T: 'static> Responder<C, T> for WriteResponder<T> {
     }
 }
 
-/// The companion of one proposal.
+/// Creates the responder for a proposal.
 pub(crate) fn responder<C: RaftTypeConfig>(
     group: Rc<dyn Proposals>,
     proposal: u64,

@@ -1,12 +1,12 @@
-//! What a group keeps in the log lane: entries, votes, positions.
+//! Stored formats of log entries, votes and log IDs.
 //!
 //! ```text
-//! entry     version 1 | kind | term u64 | node u64 | payload      index is the lane's key
-//! kind      0 blank, 1 entry (archived core entry, as it came), 2 membership (archived)
+//! entry     version 1 | kind | term u64 | node u64 | payload      the index is the storage key
+//! kind      0 blank, 1 entry (archived core entry, unchanged), 2 membership (archived)
 //! vote      version 1 | committed u8 | term u64 | node u64
-//!           version 2 | the same | standing u8 | upto u64 | leader's term u64 | leader's node u64
-//! standing  1 lost, 2 apart (see `voting`); a replica that may vote writes version 1
-//! position  version 1 | term u64 | node u64 | index u64
+//!           version 2 | the same | state u8 | upto u64 | leader's term u64 | leader's node u64
+//! state     1 awaiting removal, 2 awaiting promotion (see `voting`); voters write version 1
+//! log ID    version 1 | term u64 | node u64 | index u64
 //! ```
 //!
 //! Integers are big-endian. The payload is the proposal's own bytes, so that log, wire and apply
@@ -22,7 +22,7 @@ use crate::{
 };
 
 const VERSION: u8 = 1;
-/// Of votes of replicas that may not vote.
+/// The vote format of replicas that may not vote.
 const VERSION_APART: u8 = 2;
 const HEAD_SIZE: usize = 18;
 
@@ -30,8 +30,8 @@ const BLANK: u8 = 0;
 const NORMAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// The record of an entry. A normal entry's payload is moved to share the record's memory, so
-/// that the log's tail holds it once.
+/// Encodes an entry. A normal payload is replaced by a slice of the record, so that the log tail
+/// holds only one copy.
 pub(crate) fn encode_entry(entry: &mut RaftEntry) -> Result<Bytes, WireError> {
     let head = |kind: u8, size: usize| {
         let mut record = BytesMut::with_capacity(HEAD_SIZE + size);
@@ -78,7 +78,7 @@ pub(crate) fn decode_entry(index: u64, record: &Bytes) -> Result<RaftEntry, Wire
     Ok(RaftEntry { log_id: RaftLogId { leader_id: LeaderId { term, node_id }, index }, payload })
 }
 
-/// About how many bytes an entry holds in memory.
+/// An entry's approximate size in memory.
 pub(crate) fn entry_size(entry: &RaftEntry) -> usize {
     let payload = match &entry.payload {
         EntryPayload::Blank => 0,
@@ -89,7 +89,7 @@ pub(crate) fn entry_size(entry: &RaftEntry) -> usize {
     payload + HEAD_SIZE + size_of::<RaftEntry>()
 }
 
-/// The bytes of a vote, and of whether this replica may vote at all.
+/// Encodes a vote and the voting state.
 pub(crate) fn encode_vote(vote: &Vote, voting: VotingState) -> Bytes {
     let mut bytes = BytesMut::with_capacity(HEAD_SIZE + 25);
     let apart = match voting {
@@ -142,7 +142,7 @@ fn decode_voting(bytes: &[u8]) -> Option<VotingState> {
     }
 }
 
-/// The bytes of a position.
+/// Encodes a log ID.
 pub(crate) fn encode_log_id(log_id: &RaftLogId) -> Bytes {
     let mut bytes = BytesMut::with_capacity(25);
     bytes.put_u8(VERSION);
@@ -152,7 +152,7 @@ pub(crate) fn encode_log_id(log_id: &RaftLogId) -> Bytes {
     bytes.freeze()
 }
 
-/// Reads a position.
+/// Decodes a log ID.
 pub(crate) fn decode_log_id(bytes: &[u8]) -> Result<RaftLogId, WireError> {
     let parts = match bytes.split_first() {
         Some((&VERSION, rest)) => take_u64(rest).and_then(|(term, rest)| {

@@ -1,4 +1,5 @@
-//! Replicas whose disk is not what others take it for, and replicas that are left alone.
+//! Rejoining after lost vote state, by fencing earlier leaders, and forced recovery of a group as a
+//! single node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,12 +24,12 @@ use crate::{
     voting::VotingState,
 };
 
-/// A refusal skips up to so many times as many.
+/// A fencing vote skips up to this multiple of `TERMS_SKIPPED` terms.
 const LEAP_MAX: u64 = 1 << 16;
 
 impl Group {
-    /// An established leader speaks, whose log ends at `log_end`. Its node lives, even if its pings wait behind what it
-    /// says.
+    /// Handles contact from an established leader whose log ends at `log_end`. This counts as a
+    /// ping, since its pings may be queued behind its frames.
     pub(crate) async fn meet(&self, leader: &Vote, log_end: u64) -> Result<(), String> {
         self.not_from_here(leader)?;
         self.name(*leader);
@@ -37,23 +38,24 @@ impl Group {
             let log = self.log.borrow();
             (log.voting(), log.vote().unwrap_or_else(no_vote), log.is_fresh())
         };
-        // It may have been replaced with a vote that this node has lost with its disk. So a replica that has nothing
-        // refuses the first leader that it hears, if others remember the node, and follows who is elected after that
-        // ([`Groups::distrust`]). A new node has promised nothing, and follows at once.
+        // The leader may have been deposed by a vote that this node lost with its disk. So if peers
+        // remember the node, an empty replica fences the first leader that contacts it and follows
+        // the one elected afterwards ([`Groups::revoke_votes`]). A new node has never voted and
+        // follows immediately.
         let is_doubtful = !voting.may_vote() && is_far_beyond(&own, leader)
             || is_fresh && self.positions.has_forgotten();
         if is_doubtful {
             return self.refuse_leaders(leader.leader_id.term).await;
         }
-        // What one of before has in its log will not stand.
+        // Ignore a stale leader, whose log may be overwritten.
         if !voting.may_vote() && own <= *leader {
             self.set_voting(voting.met(leader, log_end));
         }
         Ok(())
     }
 
-    /// Refuses all leaders that this replica may have known, by its vote. One that has nothing knows none: it refuses
-    /// whoever speaks to it first.
+    /// Fences every leader that this replica may have known, based on its vote. An empty replica
+    /// knows none, and fences the first leader that contacts it instead.
     async fn refuse_known_leaders(&self) -> Result<(), String> {
         let known = self.raft().with_raft_state(|state| *state.vote_ref()).await;
         let known = known.map_err(|error| error.to_string())?;
@@ -67,54 +69,56 @@ impl Group {
         let vote = refusal_of(term, self.shared.node, self.positions.life());
         let request = VoteRequest::<TypeConfig> {
             vote,
-            // openraft gives no vote to one whose log is shorter.
+            // openraft does not vote for a candidate with a shorter log.
             last_log_id: Some(RaftLogId { leader_id: vote.leader_id, index: u64::MAX }),
             leadership_transfer: true,
         };
         self.raft().vote(request).await.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Whether a replica has refused the leaders of before, and nobody has stood since.
+    /// Whether a replica has fenced the earlier leaders and no candidate has campaigned since.
     pub(crate) fn is_refused(&self) -> bool {
         is_refusal(&self.raft().server_metrics().borrow_watched().vote)
     }
 }
 
-/// Whether this is the vote of a replica that has refused the leaders of before.
+/// Whether this vote fences earlier leaders.
 pub(crate) fn is_refusal(vote: &Vote) -> bool {
     vote.leader_id.node_id == NOBODY && vote.leader_id.term > 0
 }
 
-/// Refuses the leaders of this term, and of all that may have been since: a vote with which nobody stands.
+/// A vote without a candidate that rejects the leaders of `term` and of any term that may have
+/// followed.
 ///
-/// Each life of each node skips another number of terms. So a leader of before that came after another refusal is not
-/// just behind this one, where the next leader will be.
+/// Each node and disk generation skips a different number of terms. So a stale leader elected after
+/// another fencing vote does not fall just above this one, where the next leader will be.
 fn refusal_of(term: u64, node: u64, life: u64) -> Vote {
     let leap = 1 + Dice::new(node.rotate_left(32) ^ life).roll() % LEAP_MAX;
     Vote::new(term.saturating_add(leap * TERMS_SKIPPED), NOBODY)
 }
 
-/// Whether a leader's term is too late for the one that was elected after this refusal.
+/// Whether a leader's term is too high for it to have been elected after this fencing vote.
 fn is_far_beyond(refusal: &Vote, leader: &Vote) -> bool {
     let upto = refusal.leader_id.term.saturating_add(TERMS_SKIPPED);
     is_refusal(refusal) && leader.leader_id.term >= upto
 }
 
 impl Groups {
-    /// This node's disk has gone back: its replicas may lack what they have acknowledged, and have forgotten votes. They
-    /// lead no more, and neither vote nor stand before their log shows that they were left out and made voters anew.
-    /// Returns when that is durable.
+    /// Handles a disk rollback: the replicas may have lost acknowledged entries and votes. They
+    /// give up leadership, and neither vote nor campaign until their log shows that they were
+    /// removed and re-added. Returns once that is durable.
     ///
-    /// Nor do they follow a leader of before: it may have been replaced with a vote that is forgotten, and would
-    /// commit with this replica what contradicts its successor. All of them are refused by a vote of a later term, and
-    /// who is elected after that has the word of a majority that forgets nothing.
+    /// They also stop following earlier leaders. Such a leader may have been deposed by a lost
+    /// vote, and could use this replica to commit entries that contradict its successor's. A vote
+    /// in a later term fences them all, and the next leader is elected by a majority with intact
+    /// state.
     pub async fn distrust(&self) -> Result<(), GroupsError> {
         self.0.is_distrusted.set(true);
         let groups = self.slots().into_iter().filter_map(|slot| self.group(slot));
         let (led, followed): (Vec<_>, Vec<_>) =
             groups.filter(|group| !group.is_alone()).partition(|group| group.is_leader());
         self.refuse_leaders_of(&followed).await?;
-        // Nobody else stands for election while the leader's node lives.
+        // Followers do not campaign while the leader's node is alive.
         self.hand_over_groups(&led).await;
         self.refuse_leaders_of(&led).await
     }
@@ -137,7 +141,7 @@ impl Groups {
         let known = group.log.borrow().vote().unwrap_or_else(no_vote);
         let life = group.positions.life();
         let refusal = refusal_of(known.leader_id.term, group.shared.node, life);
-        // Before it is closed: should this fail, the group must be found again.
+        // Save before closing, so that a retry still finds the group if this fails.
         self.save_vote(group.shared.group, &refusal, VotingState::BLANK).await?;
         self.close(group.shared.slot).await;
         self.open(&[group.shared.slot]).await
@@ -154,9 +158,9 @@ impl Groups {
         saved.await.map(drop).map_err(|error| storage(id, error))
     }
 
-    /// Makes this node the only replica of a slot, without asking the others: they are lost for ever. What its log holds
-    /// counts as committed from now on. Returns whether the replica could vote before; `None`: there was none, and the
-    /// slot begins with nothing.
+    /// Forces this node to be a group's only member, after the others are permanently lost. Its
+    /// whole log counts as committed. Returns whether the replica could vote before, or `None` if
+    /// there was no replica and the group starts empty.
     pub async fn stand_alone(
         &self,
         slot: SlotId,
@@ -196,10 +200,10 @@ impl Groups {
             group: id,
             error: std::io::Error::other(error),
         })?;
-        // First the vote: an entry of a term that nobody has voted in would be one of no leader.
+        // Save the vote first: an entry must not have a term without a vote.
         self.save_vote(id, &Vote { leader_id, committed: false }, VotingState::Full).await?;
         let appended = self.0.lanes.ask(|lanes, done| {
-            // One entry is taken whatever waits, but for a queue that is full: then `done` is answered by nobody.
+            // A full queue rejects the append without completing `done`.
             if let Err(full) = lanes.log.append(id.0, vec![(index, record)], done) {
                 full.done.answer(Err(jindou_storage::StorageError::Closed));
             }

@@ -26,13 +26,13 @@ pub const NODE_RECORD_GROUP: u16 = u16::MAX;
 /// The metadata key that a bootstrap writes last (`control/metadata.rs`).
 pub const CLUSTER_ID_KEY: &str = "cluster/id";
 
-/// Whether a node record says that its node is the only one in the cluster.
+/// Whether a node record marks its node as the only member of the cluster.
 pub fn is_single_node(record: &[u8]) -> bool {
     let record: serde_json::Value = serde_json::from_slice(record).unwrap_or_default();
     record.get("alone_in").is_some_and(serde_json::Value::is_u64)
 }
 
-/// What is still readable of one group.
+/// The readable remains of one group.
 pub struct Salvaged {
     pub applied: Option<LogId>,
     /// The last applied membership.
@@ -72,7 +72,7 @@ impl Salvaged {
         members
     }
 
-    /// The outbox rows that the entries take over, by source slot and index there.
+    /// The outbox rows that the entries consume, by source group and index.
     pub fn received(&self) -> Vec<(SlotId, u64)> {
         let mut received = Vec::new();
         for entry in self.decoded() {

@@ -1,5 +1,5 @@
-//! Who leads which slot, as far as this node knows: a hint for forwarding and for /health. A
-//! node view: every shard holds a handle, the shard of a slot writes its place.
+//! This node's leader table, used for forwarding and /health. All shards share it, and each updates
+//! the entries of its own groups.
 
 use std::sync::{
     Arc,
@@ -10,20 +10,20 @@ use jindou_core::id::{NodeId, ShardId, SlotId};
 
 use crate::types::{CLUSTER_SLOT, GroupId};
 
-/// Leaders by group. A hint may be late; whoever is asked in vain says so.
+/// Leaders by group. Entries may be stale; a node that no longer leads rejects the request.
 #[derive(Clone, Debug)]
 pub struct Router {
     node: NodeId,
     shard_count: u16,
-    /// By group id, by the word of the replica here; 0: there is none, or it knows nobody.
+    /// By group ID, according to the local replica; 0 if there is no replica or it knows no leader.
     leaders: Arc<[AtomicU64]>,
-    /// By group id, by the word of other nodes.
+    /// By group ID, according to other nodes.
     learned: Arc<[AtomicU64]>,
-    /// By group id; 1: this node leads and serves, or follows a leader that it knows.
+    /// By group ID; 1 if this node is the serving leader or follows a known one.
     ready: Arc<[AtomicU64]>,
 }
 
-/// Where a slot's commands go.
+/// The destination of a group's commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     /// To this shard of this node.
@@ -35,7 +35,7 @@ pub enum Route {
 }
 
 impl Router {
-    /// A table for `slot_count` slots and the cluster's own group, nothing known.
+    /// Creates an empty table for the data groups and the metadata group.
     pub fn new(node: NodeId, shard_count: u16, slot_count: u16) -> Self {
         let table = || (0..=slot_count).map(|_| AtomicU64::new(0)).collect();
         Self { node, shard_count, leaders: table(), learned: table(), ready: table() }
@@ -53,10 +53,10 @@ impl Router {
         told(&self.leaders).or_else(|| told(&self.learned)).map(NodeId)
     }
 
-    /// Where commands for a slot go.
+    /// Routes a group's commands.
     pub fn route(&self, slot: SlotId) -> Route {
         match self.leader(slot) {
-            // The cluster's own group lives on the first shard.
+            // The metadata group runs on the first shard.
             Some(leader) if leader == self.node && slot == CLUSTER_SLOT => Route::Here(ShardId(0)),
             Some(leader) if leader == self.node => Route::Here(ShardId::of(slot, self.shard_count)),
             Some(leader) => Route::Node(leader),
@@ -68,8 +68,8 @@ impl Router {
         self.node
     }
 
-    /// What the shard of a slot has learned from peers: counts where the replica here knows nobody, because there is
-    /// none, or because it was left out and has not heard of it.
+    /// Records a leader learned from peers. It is used when there is no local replica, or the
+    /// replica knows no leader because it missed its removal.
     pub fn learn(&self, slot: SlotId, leader: Option<NodeId>) {
         if let Some(place) = self.learned.get(usize::from(GroupId::of(slot).0)) {
             let leader = leader.filter(|leader| *leader != self.node);
@@ -77,14 +77,14 @@ impl Router {
         }
     }
 
-    /// Groups that this node serves or can route to.
+    /// The number of groups that this node serves or can route to.
     pub fn ready(&self) -> usize {
         let is_set = |flag: &AtomicU64| flag.load(Ordering::Relaxed) != 0;
         let both = self.ready.iter().zip(self.learned.iter());
         both.filter(|(ready, learned)| is_set(ready) || is_set(learned)).count()
     }
 
-    /// All groups: the slots and the cluster's own.
+    /// The number of groups, including the metadata group.
     pub fn count(&self) -> usize {
         self.leaders.len()
     }
@@ -114,7 +114,7 @@ mod tests {
         router.set(GroupId::CLUSTER, Some(7), true);
         assert_eq!(router.route(CLUSTER_SLOT), Route::Here(ShardId(0)));
         assert_eq!(router.ready(), 2);
-        // A replica that was left out knows nobody, and others do.
+        // A removed replica knows no leader, but peers do.
         router.set(GroupId::of(SlotId(1)), None, false);
         router.learn(SlotId(1), Some(NodeId(9)));
         assert_eq!((router.leader(SlotId(1)), router.ready()), (Some(NodeId(9)), 3));

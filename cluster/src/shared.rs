@@ -1,5 +1,5 @@
-//! What the parts of one group share on their shard: the shard's inbox, how far the shard has
-//! applied, proposals that wait for a sleeping group, and a snapshot that is coming in.
+//! State shared by a group's components: the shard's inbox, apply progress, deferred proposals and
+//! the incoming snapshot.
 
 use std::{
     cell::{Cell, RefCell},
@@ -26,7 +26,7 @@ use crate::{
 /// from tasks, so it only queues: it must not step the shard.
 pub type Sink = Rc<dyn Fn(Event)>;
 
-/// Names one transfer of a snapshot: the sender, its term, and its count of transfers.
+/// Identifies a snapshot transfer by sender, term and counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Transfer {
     pub(crate) node: u64,
@@ -34,14 +34,14 @@ pub(crate) struct Transfer {
     pub(crate) count: u64,
 }
 
-/// A snapshot that is coming in, or has come and is being installed.
+/// A snapshot being received or installed.
 pub(crate) struct Incoming {
     pub(crate) transfer: Transfer,
     pub(crate) vote: Vote,
     pub(crate) meta: SnapshotMeta,
     /// The number of the next chunk.
     pub(crate) next: u64,
-    /// openraft has it; nothing may disturb it.
+    /// openraft is installing it, so it must not be replaced.
     pub(crate) installing: bool,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct Shared {
     sink: Sink,
     /// The last entry that the shard has applied.
     applied: Cell<Option<LogId>>,
-    /// The index of the last entry that it was given.
+    /// The index of the last entry dispatched to the shard.
     given: Cell<Option<u64>>,
     /// The index that the state machine waits for, and its waker.
     awaited: RefCell<Option<(u64, Waker)>>,
@@ -62,11 +62,11 @@ pub(crate) struct Shared {
     pub(crate) durable: Cell<Option<LogId>>,
     /// The last blank entry that this node proposed, i.e. the first of its term.
     blank: Cell<Option<LogId>>,
-    /// Proposals that openraft has not answered.
+    /// Proposals that openraft has not completed.
     under_way: Cell<usize>,
-    /// Proposals that a sleeping group refused, in order.
+    /// Proposals rejected by an idle group, awaiting a retry in order.
     asleep: RefCell<VecDeque<(u64, Bytes)>>,
-    /// Starts to wake the group.
+    /// Starts waking the group.
     on_asleep: RefCell<Option<Box<dyn Fn()>>>,
     pub(crate) incoming: RefCell<Option<Incoming>>,
     pub(crate) barrier: Cell<Option<Barrier>>,
@@ -125,13 +125,13 @@ impl Shared {
         }
     }
 
-    /// A snapshot replaced everything.
+    /// Resets the applied position after a snapshot installation.
     pub(crate) fn reset_applied(&self, log_id: Option<LogId>) {
         self.applied.set(log_id);
         self.given.set(None);
     }
 
-    /// Waits until the shard has applied all that it was given, also by a group that is shut down.
+    /// Waits until the shard has applied all dispatched entries, even after shutdown.
     pub(crate) async fn settled(&self) {
         poll_fn(|cx| match self.given.get() {
             Some(given) if self.applied.get().is_none_or(|applied| applied.index < given) => {
@@ -158,7 +158,7 @@ impl Shared {
         .await
     }
 
-    /// Nobody will apply any more.
+    /// Marks the group as closed and fails its waiters.
     pub(crate) fn close(&self) {
         self.closed.set(true);
         if let Some((_, waker)) = self.awaited.take() {
@@ -172,8 +172,8 @@ impl Shared {
         self.closed.get()
     }
 
-    /// openraft goes on with what it has queued for a state machine after its group is shut down. The slot may be open
-    /// anew by then.
+    /// openraft keeps running queued state machine commands after shutdown, when the group may
+    /// already have been reopened.
     pub(crate) fn ensure_open(&self) -> io::Result<()> {
         if self.is_closed() { Err(io::Error::other("the group is shut down")) } else { Ok(()) }
     }
@@ -195,12 +195,12 @@ impl Shared {
         self.led_from().map(|blank| blank.term)
     }
 
-    /// openraft gets a proposal.
+    /// Counts a proposal submitted to openraft.
     pub(crate) fn begin_proposal(&self) {
         self.under_way.set(self.under_way.get() + 1);
     }
 
-    /// How many of them it has not answered. Changes of members are not among them.
+    /// The number of in-flight proposals, excluding membership changes.
     pub(crate) fn proposal_count(&self) -> usize {
         self.under_way.get()
     }
@@ -209,7 +209,7 @@ impl Shared {
         *self.on_asleep.borrow_mut() = Some(wake);
     }
 
-    /// Whether a proposal must wait behind others. If so, it is taken.
+    /// Queues a proposal if others are already deferred. Returns whether it did.
     pub(crate) fn queue_behind_asleep(&self, proposal: u64, entry: &Bytes) -> bool {
         let mut asleep = self.asleep.borrow_mut();
         if asleep.is_empty() {

@@ -1,9 +1,10 @@
-//! A group whose only member is this node writes its log without openraft.
+//! The single-node write path: a group whose only member is this node writes its log without
+//! openraft.
 //!
-//! Nobody else has a word in it, so there is nothing to decide: the leader gives each entry the next place of its term and
-//! has it applied when it is durable. That is the log that openraft would write, for a part of the CPU. openraft
-//! stands still meanwhile and does not know these entries; whoever needs it [engages](Groups::engage) it, and it starts
-//! anew on the log as it is then.
+//! No consensus is needed, so the leader assigns each entry the next index in its term and applies
+//! it once durable. The log is identical to openraft's, at a fraction of the CPU cost. Meanwhile
+//! openraft is idle and unaware of these entries. Code that needs it
+//! [acquires](Groups::acquire_openraft) it, which restarts it on the current log.
 
 use std::{
     cell::{Cell, RefCell},
@@ -32,18 +33,18 @@ use crate::{
     types::{EntryBytes, LeaderId, Raft, RaftEntry, RaftLogId, StoredMembership, to_core},
 };
 
-/// Entries that are appended at once.
+/// The maximum number of entries per append.
 const BATCH_COUNT_MAX: usize = 64;
 
-/// Who writes the log of a group.
+/// The component that writes a group's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Writer {
     #[default]
     Openraft,
-    /// Nobody until openraft has finished what it was given; then the group.
+    /// Writes wait until openraft has finished its pending work, then become direct.
     GroupNext,
     Group,
-    /// Nobody until openraft has started anew and leads.
+    /// Writes wait until openraft has restarted and is leader.
     OpenraftNext,
 }
 
@@ -54,21 +55,21 @@ struct Appended {
     entry: Bytes,
 }
 
-/// What a group needs to write its log.
+/// The state of the single-node write path.
 #[derive(Default)]
 pub(crate) struct Solo {
     writer: Cell<Writer>,
-    /// How many keep openraft engaged.
+    /// The number of live [`OpenraftGuard`]s.
     engaged: Cell<usize>,
-    /// openraft as it starts anew.
+    /// The openraft instance that is starting.
     next: RefCell<Option<Raft>>,
-    /// Who waits until it has started, or all is appended.
+    /// Tasks waiting for openraft to start or for appends to finish.
     waiting: RefCell<Vec<oneshot::Sender<()>>>,
     /// Proposals that are not appended yet.
     proposed: RefCell<VecDeque<(u64, Bytes)>>,
     is_appending: Cell<bool>,
     appended: RefCell<VecDeque<Appended>>,
-    /// Up to which index the log is durable.
+    /// The last durable index.
     durable: Cell<Option<u64>>,
     is_giving: Cell<bool>,
 }
@@ -79,7 +80,7 @@ impl Solo {
         matches!(self.writer.get(), Writer::Group | Writer::OpenraftNext)
     }
 
-    /// Whether openraft is starting anew.
+    /// Whether openraft is restarting.
     pub(crate) fn is_returning(&self) -> bool {
         self.writer.get() == Writer::OpenraftNext
     }
@@ -107,7 +108,7 @@ impl Solo {
     }
 }
 
-/// Keeps openraft writing the log of a group, once [`Groups::engage`] has returned it.
+/// Keeps openraft in charge of a group's log, once returned by [`Groups::acquire_openraft`].
 pub(crate) struct Engaged(Rc<Group>);
 
 impl Engaged {
@@ -126,7 +127,7 @@ impl Drop for Engaged {
 }
 
 impl Group {
-    /// Takes a proposal unless it is one for openraft.
+    /// Queues a proposal for a direct write, or returns it if it must go through openraft.
     pub(crate) fn propose_solo(self: &Rc<Self>, proposal: u64, entry: Bytes) -> Option<Bytes> {
         let solo = &self.solo;
         if solo.writer.get() == Writer::Openraft {
@@ -140,7 +141,7 @@ impl Group {
         None
     }
 
-    /// Whether nobody else has a word in this group.
+    /// Whether the group can bypass openraft.
     fn may_write(&self) -> bool {
         self.is_only_member()
             && self.is_leading()
@@ -149,7 +150,7 @@ impl Group {
             && !self.shared.is_asleep()
     }
 
-    /// Appends what was proposed, if it is this group's turn.
+    /// Advances the mode switch and, in direct mode, appends queued proposals.
     pub(crate) fn go_on_solo(self: &Rc<Self>) {
         let solo = &self.solo;
         if solo.writer.get() == Writer::GroupNext {
@@ -175,7 +176,7 @@ impl Group {
         }
     }
 
-    /// openraft gets what waits.
+    /// Switches to openraft and submits the queued proposals.
     fn return_proposals(self: &Rc<Self>) {
         self.solo.writer.set(Writer::Openraft);
         for (proposal, entry) in self.solo.proposed.take() {
@@ -219,7 +220,7 @@ impl Group {
             })
     }
 
-    /// Gives the shard what is durable.
+    /// Dispatches durable entries to the shard.
     fn give_durable(self: &Rc<Self>) {
         if self.solo.is_giving.replace(true) {
             return;
@@ -239,19 +240,19 @@ impl Group {
         });
     }
 
-    /// Ends a group whose log can't be written, or on whose log openraft does not start.
+    /// Stops the group after a failed log write or openraft restart.
     fn fail_solo(self: &Rc<Self>, error: &dyn std::fmt::Display) {
         tracing::error!(group = %self.shared.group, %error, "a group has stopped");
         self.shared.close();
         self.fail();
-        // It does not know the end of the log.
+        // openraft's view of the log is stale.
         let raft = self.raft();
         spawn(async move {
             let _ = raft.shutdown().await;
         });
     }
 
-    /// What was proposed may be in the log, and may not.
+    /// Fails all pending proposals, which may or may not be in the log.
     pub(crate) fn forget_solo(&self) {
         let appended = self.solo.appended.take().into_iter().map(|appended| appended.proposal);
         let proposed = self.solo.proposed.take().into_iter().map(|(proposal, _)| proposal);
@@ -260,7 +261,7 @@ impl Group {
         }
     }
 
-    /// Forgets the log up to an entry of this term. It has to wait while openraft starts.
+    /// Purges the log up to an entry of this term. Skipped while openraft restarts.
     pub(crate) fn purge_solo(&self, index: u64) {
         let from = self.shared.led_from().filter(|blank| blank.index <= index);
         let Some(blank) = from.filter(|_| self.solo.writer.get() == Writer::Group) else {
@@ -269,19 +270,19 @@ impl Group {
         let leader_id = LeaderId { term: blank.term, node_id: blank.node };
         let mut store = self.store.clone();
         run_now(async move {
-            // Tells the lane, no more.
+            // This only queues the request.
             let _ = store.purge(RaftLogId { leader_id, index }).await;
         });
     }
 
-    /// Waits while openraft starts anew.
+    /// Waits for a pending openraft restart.
     async fn openraft_has_started(&self) {
         while self.solo.writer.get() == Writer::OpenraftNext {
             self.solo.next_step().await;
         }
     }
 
-    /// Waits until nothing is written to the log of a closed group any more.
+    /// Waits until a closed group has stopped writing to its log.
     pub(crate) async fn end_solo(&self) {
         let next = self.solo.next.borrow().clone();
         if let Some(raft) = next {
@@ -307,18 +308,19 @@ impl OnDurable for Group {
 }
 
 impl Groups {
-    /// Has openraft write the log of a group until the answer is dropped. Returns at once where it does already.
+    /// Puts openraft in charge of a group's log until the guard is dropped. Returns immediately if
+    /// it already is.
     pub(crate) async fn engage(&self, group: &Rc<Group>) -> Engaged {
         let engaged = Engaged::new(group);
         match group.solo.writer.get() {
             Writer::Openraft | Writer::OpenraftNext => {}
-            // It has stopped, and openraft with it.
+            // The group has stopped, and so has openraft.
             Writer::Group if !group.runs() => {}
             Writer::GroupNext => group.return_proposals(),
             Writer::Group => {
                 group.solo.writer.set(Writer::OpenraftNext);
                 let (groups, group) = (self.clone(), group.clone());
-                // Whoever wants it may lose patience.
+                // Spawned, because the caller may be cancelled.
                 spawn(async move { groups.return_to_openraft(&group).await });
             }
         }
@@ -352,14 +354,14 @@ impl Groups {
         let store = group.store.clone();
         let raft = self.start_raft(store, group.ballot.clone(), group.acks.clone(), state).await?;
         if !group.runs() {
-            // Whoever has closed the group knows the other one.
+            // Closing the group only shut down the previous instance.
             let _ = raft.shutdown().await;
             return Ok(());
         }
         group.solo.next.replace(Some(raft.clone()));
         let mut metrics = raft.metrics();
         let _ = raft.trigger().elect(false).await;
-        // Its first entry is behind all others. A disk may take its time.
+        // Its blank entry follows all others. There is no timeout, because the disk may be slow.
         let leads = metrics.wait_until(|metrics| {
             let applied = metrics.last_applied.as_ref().map(|log_id| log_id.index);
             metrics.running_state.is_err()

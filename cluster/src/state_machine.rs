@@ -1,8 +1,8 @@
-//! Between openraft's apply and the shard: committed entries go into the shard's inbox, a batch
-//! at a time, and the batch is applied when the shard says so.
+//! openraft's state machine: dispatches committed entries to the shard's inbox in batches, and
+//! waits for the shard to apply each batch.
 //!
-//! The state itself is in the state lane, with its applied position; a snapshot is that position.
-//! Rows are read for a snapshot only when a peer needs them.
+//! The state and its applied position live in the state store. A snapshot is just that position;
+//! rows are read only when a peer needs them.
 
 use std::{io, rc::Rc};
 
@@ -25,27 +25,27 @@ use crate::{
     wire::{decode_stored_membership, encode_stored_membership},
 };
 
-/// The shard gets so many bytes of entries before they must have been applied.
+/// The maximum bytes dispatched before waiting for the shard to apply them.
 const BATCH_SIZE_MAX: usize = 4 << 20;
-/// And so many entries.
+/// The same limit in entries.
 const BATCH_COUNT_MAX: usize = 256;
-/// What openraft moves about as a snapshot.
+/// openraft's snapshot payload.
 #[derive(Debug)]
 pub(crate) enum SnapshotData {
-    /// The rows of a slot of this node at one moment. Boxed, as is the next: openraft keeps a ring
-    /// of 4,096 commands per group, each of which could hold one.
+    /// A point-in-time view of a local group's rows. Boxed, like the next variant, because openraft
+    /// keeps a ring of 4,096 commands per group, each of which could hold one.
     Reader(Box<SnapshotReader>),
-    /// Chunks from another node, all of them already with the state lane.
+    /// A peer's snapshot, whose chunks are all staged in the state store.
     Staged(Box<StagedSnapshot>),
     /// Only a position, which is all that purging the log needs.
     Position,
 }
 
-/// Names a snapshot whose chunks have come.
+/// Identifies a fully received snapshot.
 #[derive(Debug)]
 pub(crate) struct StagedSnapshot(pub(crate) Transfer);
 
-/// openraft's state machine of one group: see the module.
+/// The state machine adapter of one group.
 pub(crate) struct StateMachine {
     shared: Rc<Shared>,
     lanes: Rc<Lanes>,
@@ -57,7 +57,7 @@ impl StateMachine {
         Self { shared, lanes, membership }
     }
 
-    /// The event for an entry. Remembers a membership; openraft asks for it after the batch.
+    /// Converts an entry to an event. Caches memberships, which openraft reads after the batch.
     fn committed(&mut self, entry: RaftEntry) -> io::Result<Event> {
         let log_id = to_core(&entry.log_id);
         let body = match entry.payload {
@@ -96,7 +96,7 @@ impl StateMachine {
         Ok(Some(Snapshot { meta, snapshot: SnapshotData::Reader(Box::new(reader)) }))
     }
 
-    /// Hands all rows of a reader to the state lane.
+    /// Stages all of a reader's rows in the state store.
     async fn stage(&self, mut reader: SnapshotReader) -> io::Result<()> {
         let slot = self.shared.slot;
         self.lanes
@@ -120,7 +120,7 @@ impl StateMachine {
     }
 }
 
-/// A membership as the state lane gave it back.
+/// Decodes a membership loaded from the state store.
 pub(crate) fn membership_of(bytes: Option<&[u8]>) -> io::Result<StoredMembership> {
     bytes
         .map(decode_stored_membership)
@@ -151,7 +151,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             size += entry_size(&entry);
             let event = self.committed(entry)?;
             self.shared.emit(event);
-            // The shard will see its entry come by; the proposal can't fail any more.
+            // The shard will see the entry, so the proposal can no longer fail.
             if let Some(responder) = responder {
                 responder.send(());
             }
@@ -168,8 +168,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
     }
 
-    /// Forced, it is the state as it is now, rows included. Otherwise it is asked for by
-    /// ourselves, to purge the log: the position that is durable.
+    /// A forced snapshot holds the current state, including rows. Any other was triggered by log
+    /// compaction and holds only the durable position.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
         if force {
             return Some(self.get_snapshot_builder().await);

@@ -1,4 +1,4 @@
-//! openraft's own storage suite, on our log store and state machine over the lanes.
+//! Runs openraft's storage test suite against our log store and state machine.
 
 #![expect(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
@@ -40,13 +40,12 @@ use crate::{
     wal::WalWriter,
 };
 
-/// Two nodes, which the tests of the suite get in turns; each test gets slots of its own. The one
-/// that takes a snapshot from one node to the other builds two stores in a row, which must be of
-/// one slot.
+/// Alternates between two nodes, with fresh groups for each test. The snapshot transfer test builds
+/// two stores in a row, which must belong to the same group.
 struct Builder {
     nodes: [NodeLanes; 2],
     built: AtomicU16,
-    /// With a bound of nothing every read goes to the lane.
+    /// With a limit of 0, every read goes to storage.
     tail_size_max: usize,
 }
 
@@ -77,7 +76,7 @@ fn disk(path: &Path) -> Storage {
     .unwrap()
 }
 
-/// The shard of these tests: an applied entry is a row.
+/// A mock shard that stores each applied entry as a row.
 fn apply(state: &dyn StateStorage, from: &CompletionSender, shared: &Shared, event: Event) {
     let Event::Committed { slot, log_id, body } = event else {
         return;

@@ -1,7 +1,8 @@
-//! Snapshots come to a shard one after the other.
+//! Limits a shard to one incoming snapshot at a time.
 //!
-//! openraft lets a group neither vote nor append while it installs one, and the state lane replaces the rows of one
-//! slot at a time. Of many that came at once all would be without this node's vote until the last is there.
+//! openraft neither votes nor appends while installing a snapshot, and the state store installs one
+//! at a time. With concurrent snapshots, all of their groups would lack this node's vote until the
+//! last one finished.
 
 use std::{cell::RefCell, time::Duration};
 
@@ -10,23 +11,23 @@ use openraft::{AsyncRuntime, Instant as _};
 
 use crate::{Runtime, runtime::Instant, types::GroupId};
 
-/// A sender that has said nothing for so long is gone.
+/// A sender that is idle for this long loses its permit.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// A sender is kept waiting for so long, which is less than it waits for an answer. Then it asks again, with a newer
-/// snapshot.
+/// How long a sender waits for the permit; less than its response timeout. It then retries with a
+/// newer snapshot.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Whose turn it is.
+/// A group's permission to receive a snapshot.
 struct Turn {
     group: GroupId,
-    /// When it ends without another word of the sender; `None`: all has come and is being installed.
+    /// When it expires unless more data arrives; `None` during installation.
     until: Option<Instant>,
 }
 
-/// The turns of a shard's groups.
+/// Grants the permit to one of a shard's groups at a time.
 pub(crate) struct Turns {
     current: RefCell<Option<Turn>>,
-    /// Who waits for the next one.
+    /// Tasks waiting for the permit.
     waiting: RefCell<Vec<oneshot::Sender<()>>>,
 }
 
@@ -37,7 +38,7 @@ impl Default for Turns {
 }
 
 impl Turns {
-    /// Waits until a group may get a snapshot, and gives it the turn.
+    /// Waits for the permit and assigns it to a group.
     pub(crate) async fn take(&self, group: GroupId) -> Result<(), String> {
         let give_up_at = Instant::now() + WAIT_MAX;
         loop {
@@ -67,12 +68,12 @@ impl Turns {
         ended
     }
 
-    /// More has come for a group.
+    /// Extends the permit when a chunk arrives.
     pub(crate) fn go_on(&self, group: GroupId) -> Result<(), String> {
         self.set(group, Some(Instant::now() + SILENCE_MAX))
     }
 
-    /// All has come.
+    /// Holds the permit for the duration of the installation.
     pub(crate) fn install(&self, group: GroupId) -> Result<(), String> {
         self.set(group, None)
     }
@@ -87,7 +88,7 @@ impl Turns {
         }
     }
 
-    /// The group needs it no more, if it was its turn.
+    /// Releases the permit if this group holds it.
     pub(crate) fn leave(&self, group: GroupId) {
         let left = self.current.borrow_mut().take_if(|turn| turn.group == group);
         if left.is_some() {
@@ -115,7 +116,6 @@ mod tests {
         Runtime::new(1).block_on(test(&turns, a, b));
     }
 
-    /// Whether it is still to come.
     fn waits(taking: &mut (impl Future + Unpin)) -> bool {
         taking.now_or_never().is_none()
     }
@@ -124,7 +124,7 @@ mod tests {
     fn the_next_group_gets_its_turn_as_soon_as_the_one_before_has_its_rows() {
         run(async |turns, a, b| {
             turns.take(a).await.unwrap();
-            // The sender has begun anew.
+            // The sender restarts the transfer.
             turns.take(a).await.unwrap();
             let mut next = Box::pin(turns.take(b));
             assert!(waits(&mut next));

@@ -1,4 +1,4 @@
-//! The types that openraft works with, and their way to and from the core's.
+//! openraft's type configuration, and conversions to and from core types.
 
 use std::fmt;
 
@@ -10,21 +10,22 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{Runtime, proposal::WriteResponder};
 
-/// A Raft group of a cluster: 0 is the cluster's own state, slot s is group s + 1.
+/// A group's number in the log store and on links: 0 is the metadata group, and `RaftGroupId` n is
+/// n + 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct GroupId(pub u16);
 
 impl GroupId {
-    /// The group of the cluster's own state.
+    /// The metadata group.
     pub const CLUSTER: Self = Self(0);
 
-    /// The group that replicates a slot.
+    /// Converts from the core's ID.
     pub fn of(slot: SlotId) -> Self {
-        // u16::MAX wraps to 0: exactly the group of the cluster's own state.
+        // `u16::MAX`, the metadata group, wraps to 0.
         Self(slot.0.wrapping_add(1))
     }
 
-    /// The slot that a group replicates.
+    /// Converts to the core's ID.
     pub fn slot(self) -> SlotId {
         SlotId(self.0.wrapping_sub(1))
     }
@@ -36,12 +37,12 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// How a member of the cluster is reached.
+/// A member's addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// Where its links are accepted, `host:port`.
+    /// Its address for peer links, `host:port`.
     pub addr: String,
-    /// Where its HTTP API is reached from outside, as a URL.
+    /// The external URL of its HTTP API.
     pub api_url: String,
 }
 
@@ -74,7 +75,7 @@ impl<'de> Deserialize<'de> for EntryBytes {
     }
 }
 
-/// openraft's type configuration. It has no value of any interest.
+/// The marker type for openraft's type configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TypeConfig;
 
@@ -112,20 +113,20 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// No node has this id.
+/// An ID that no node has.
 pub(crate) const NOBODY: u64 = 0;
 
-/// The vote of one that never voted: lower than all others.
+/// The initial vote, lower than all others.
 pub(crate) fn no_vote() -> Vote {
     Vote::new(0, NOBODY)
 }
 
-/// The core's form of a position.
+/// Converts a log ID to the core's type.
 pub(crate) fn to_core(log_id: &RaftLogId) -> LogId {
     LogId { term: log_id.leader_id.term, node: log_id.leader_id.node_id, index: log_id.index }
 }
 
-/// openraft's form of a position.
+/// Converts a log ID to openraft's type.
 pub(crate) fn to_raft(log_id: LogId) -> RaftLogId {
     RaftLogId {
         leader_id: LeaderId { term: log_id.term, node_id: log_id.node },

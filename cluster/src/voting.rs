@@ -1,42 +1,41 @@
-//! Whether a replica may vote.
+//! Tracks whether a replica may vote.
 //!
-//! A replica that was opened for a frame of a peer, with nothing on disk, may be the rest of one
-//! that was a voter and has lost its log: what it acknowledged, and whom it voted for, it does not
-//! know. It takes part in nothing but copying until its log shows that it was taken out of the
-//! voters and made one anew. Whatever the leader's log held at the first contact is history and
-//! shows nothing.
+//! An empty replica opened by a peer's frame may be a former voter that lost its log, and with it
+//! its acknowledgements and votes. It only replicates until its log shows that it was removed from
+//! the voters and then re-added. Entries that the leader already had at first contact may predate
+//! the loss, so they do not count.
 
 use crate::types::{Membership, Vote};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum VotingState {
-    /// It may vote, stand and lead.
+    /// May vote, campaign and lead.
     #[default]
     Full,
-    /// The membership that it has seen last, if any, counts it as a voter.
+    /// The last membership seen, if any, lists it as a voter.
     Lost(History),
-    /// The membership that it has seen last does not count it as a voter.
+    /// The last membership seen does not list it as a voter.
     Apart(History),
 }
 
-/// How far back the log shows nothing.
+/// The end of the log prefix in which a promotion does not count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct History {
-    /// The last index of the logs of the leaders that have been in contact, each at its first.
+    /// The highest last index of any leader at its first contact.
     pub(crate) upto: u64,
     /// The last of those leaders: term and node.
     pub(crate) leader: (u64, u64),
 }
 
 impl VotingState {
-    /// That of a replica of which nothing is known.
+    /// The state of an empty replica.
     pub(crate) const BLANK: Self = Self::Lost(History { upto: 0, leader: (0, 0) });
 
     pub(crate) fn may_vote(self) -> bool {
         self == Self::Full
     }
 
-    /// A leader whose log ends at `last` is in contact.
+    /// Records contact from a leader whose log ends at `last`.
     pub(crate) fn met(self, leader: &Vote, last: u64) -> Self {
         let id = (leader.leader_id.term, leader.leader_id.node_id);
         let meet = |history: History| {
@@ -51,7 +50,8 @@ impl VotingState {
         }
     }
 
-    /// The end of the log did not stand. A membership that it showed may have been there, so it must show one again.
+    /// Records a log truncation. It may have discarded the removal, which must therefore be seen
+    /// again.
     pub(crate) fn cut(self) -> Self {
         match self {
             Self::Full => Self::Full,
@@ -59,7 +59,7 @@ impl VotingState {
         }
     }
 
-    /// The log shows a membership at `index`.
+    /// Records a membership entry at `index`.
     pub(crate) fn saw(self, node: u64, index: u64, membership: &Membership) -> Self {
         let votes = membership.voter_ids().any(|voter| voter == node);
         match self {
@@ -104,11 +104,11 @@ mod tests {
         let voting = VotingState::BLANK.met(&Vote::new_committed(4, 1), 100);
         let voting = voting.saw(3, 0, &voters(&[1, 2])).saw(3, 50, &voters(&[1, 2, 3]));
         assert!(matches!(voting, VotingState::Lost(_)));
-        // A second leader's log may hold more of it.
+        // A second leader may have more old entries.
         let voting = voting.met(&Vote::new_committed(5, 2), 200);
         let voting = voting.saw(3, 140, &voters(&[1, 2])).saw(3, 150, &voters(&[1, 2, 3]));
         assert!(matches!(voting, VotingState::Lost(_)));
-        // The same leader again does not move the mark.
+        // Further contact from the same leader does not move the watermark.
         let voting = voting.met(&Vote::new_committed(5, 2), 300);
         let voting = voting.saw(3, 210, &voters(&[1, 2])).saw(3, 220, &voters(&[1, 2, 3]));
         assert!(voting.may_vote());

@@ -1,4 +1,4 @@
-//! The shard's write-ahead log: written by the shard's own ring, one write after the other.
+//! Writes the shard's write-ahead log through its own `io_uring`, one write at a time.
 
 use std::{
     cell::{Cell, RefCell},
@@ -15,21 +15,21 @@ use openraft::AsyncRuntime as _;
 
 use crate::{Runtime, lanes::Waiting, runtime::spawn, types::GroupId};
 
-/// How long to wait for the log lane, which tells nobody when there is room.
+/// Polling interval while the log is full; the log thread does not signal free space.
 const ROOM_PAUSE: Duration = Duration::from_millis(1);
 
-/// The way into it.
+/// The writer of a shard's write-ahead log.
 pub(crate) struct WalWriter {
     wal: RefCell<Wal>,
     file: File,
-    /// Who waits for which append.
+    /// Waiters by append number.
     waiting: RefCell<VecDeque<(u64, Waiting)>>,
     last: Cell<u64>,
     is_writing: Cell<bool>,
 }
 
 impl WalWriter {
-    /// For the thread of a shard that is driven by `io_uring`.
+    /// Must be called on a shard thread that uses `io_uring`.
     pub(crate) fn new((wal, file): (Wal, std::fs::File)) -> io::Result<Rc<Self>> {
         Ok(Rc::new(Self {
             wal: RefCell::new(wal),
@@ -40,7 +40,8 @@ impl WalWriter {
         }))
     }
 
-    /// Appends to a group's log, and answers when it is durable. Returns at once unless too much waits.
+    /// Appends to a group's log and completes the waiter once durable. Returns immediately unless
+    /// the buffer is full.
     pub(crate) async fn append(
         self: &Rc<Self>,
         group: GroupId,
@@ -53,12 +54,12 @@ impl WalWriter {
         self.last.set(self.wal.borrow_mut().append(group.0, entries));
         self.waiting.borrow_mut().push_back((self.last.get(), waiting));
         if !self.is_writing.replace(true) {
-            // Not at once: what other groups append in the same turn shares the write.
+            // Deferred, so that all appends of this turn share one write.
             spawn(self.clone().write_all());
         }
     }
 
-    /// Answers when everything that was appended before is durable.
+    /// Completes the waiter once all earlier appends are durable.
     pub(crate) fn on_written(&self, waiting: Waiting) {
         if self.is_writing.get() {
             self.waiting.borrow_mut().push_back((self.last.get(), waiting));
@@ -67,7 +68,7 @@ impl WalWriter {
         }
     }
 
-    /// Writes until nothing waits.
+    /// Writes until no waiter remains.
     async fn write_all(self: Rc<Self>) {
         while !self.waiting.borrow().is_empty() {
             let next = self.wal.borrow_mut().next_write();
@@ -95,7 +96,7 @@ impl WalWriter {
         }
     }
 
-    /// Answers those whose appends are durable; all, when there was a failure.
+    /// Completes the waiters whose appends are durable, or all of them after a failure.
     fn answer(&self, written: &Result<u64, StorageError>) {
         let durable = written.as_ref().copied().unwrap_or(u64::MAX);
         let next = || self.waiting.borrow_mut().pop_front_if(|(number, _)| *number <= durable);

@@ -1,4 +1,4 @@
-//! What the links tell the groups, and what time does to them.
+//! Drives the groups from link events and timer ticks.
 
 use std::{rc::Rc, time::Duration};
 
@@ -9,21 +9,21 @@ use jindou_core::{
 
 use crate::{group::Group, groups::Groups, liveness::millis, runtime::spawn};
 
-/// How often [`Groups::tick`] wants to be called when nothing is due.
+/// The interval between calls to [`Groups::tick`] when nothing is due.
 const TICK_MS: u64 = 100;
 
 impl Groups {
-    /// A ping of a node has come in to this shard, from whichever shard of that node. For
-    /// [`crate::Options::promise_ms`] from now on nobody is helped to replace leaders on that
-    /// node. `now_ms`: the owner's monotonic clock.
+    /// Records a ping from any shard of a node. For the next [`crate::Options::promise_ms`], this
+    /// shard does not vote to replace leaders on that node. `now_ms` is the owner's monotonic
+    /// clock.
     pub fn heard(&self, from: NodeId, now_ms: u64) {
         self.0.liveness.observe(now_ms);
         self.0.liveness.heard(from.0);
     }
 
-    /// All shards of a node that have slots in common with this one have answered pings that were sent at `sent_ms` or
-    /// later (by this node's monotonic clock): of the links to them, the one whose last answered ping is the oldest counts.
-    /// A lease rests on this, so it must not be a newer one.
+    /// Records that every shard of a node that shares groups with this shard has acknowledged a
+    /// ping sent at or after `sent_ms` (local monotonic clock). Leases depend on this, so pass the
+    /// oldest value among those links.
     pub fn peer_answered(&self, node: NodeId, sent_ms: u64) {
         if self.0.liveness.answered(node.0, sent_ms) {
             self.call_on(node);
@@ -38,16 +38,16 @@ impl Groups {
         }
     }
 
-    /// A node has said hello in another incarnation than before; to be called before
-    /// [`Groups::peer`]. Whatever it led, it does not lead any more, however alive it is: without
-    /// this call its groups would go on waiting for it.
+    /// Records that a node connected with a new incarnation; call it before
+    /// [`Groups::set_peer_up`]. The node is alive but has lost all leadership, and without this
+    /// call its followers would keep waiting for it.
     pub fn restarted(&self, node: NodeId) {
         for group in self.0.groups.borrow().values() {
             group.restarted(node.0);
         }
     }
 
-    /// The groups that lead speak to their replicas on a node.
+    /// Sends a heartbeat in each locally led group that has a replica on the node.
     fn call_on(&self, node: NodeId) {
         for group in self.0.groups.borrow().values() {
             if group.is_leader() && group.has_member(node.0) {
@@ -56,10 +56,9 @@ impl Groups {
         }
     }
 
-    /// Lets time pass: elections, leases ([`Event::Leases`], when they have changed), heartbeats
-    /// after commits. Returns when it wants to be called again at the latest; `u64::MAX` when this
-    /// node is the only voter of all its groups. Both are milliseconds of the owner's monotonic
-    /// clock.
+    /// Drives elections, leases (emitting [`Event::Leases`] on change) and post-commit heartbeats.
+    /// Returns the deadline for the next call, or `u64::MAX` if this node is the sole voter of all
+    /// its groups. Times are milliseconds of the owner's monotonic clock.
     pub fn tick(&self, now_ms: u64) -> u64 {
         let liveness = &self.0.liveness;
         liveness.observe(now_ms);
@@ -94,7 +93,7 @@ impl Groups {
         liveness.avoided_until_ms.set(liveness.now_ms() + millis(duration));
     }
 
-    /// Its leader says that this replica is none.
+    /// Closes a replica that its leader has removed.
     fn leave(&self, group: &Rc<Group>) {
         let (groups, slot) = (self.clone(), group.shared.slot);
         tracing::info!(%slot, "this node is no replica of the slot any more");
@@ -103,7 +102,7 @@ impl Groups {
 }
 
 impl Group {
-    /// Speaks to the replicas without waiting for the end of a pause to one of them.
+    /// Resets the backoff for a node and sends a heartbeat.
     fn call_on(self: &Rc<Self>, node: u64) {
         let group = self.clone();
         spawn(async move {

@@ -1,5 +1,5 @@
-//! Archived forms of openraft's small types, for disk and links. Everything that is read from
-//! bytes is validated; nothing here panics on what a peer or a disk gives.
+//! Archived forms of openraft's small types, for disk and links. All input is validated, so data
+//! from a peer or a disk cannot cause a panic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use crate::types::{LeaderId, Membership, Node, RaftLogId, StoredMembership, Vote};
 
-/// Bytes that do not hold what they should.
+/// Invalid encoded data.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{what} does not decode: {reason}")]
 pub struct WireError {
@@ -68,7 +68,7 @@ impl From<WireVote> for Vote {
     }
 }
 
-/// A member: id, link address, API URL.
+/// A member's ID, link address and API URL.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct WireMember {
     id: u64,
@@ -76,10 +76,10 @@ pub(crate) struct WireMember {
     api_url: String,
 }
 
-/// Who belongs to a group.
+/// A group's membership.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct WireMembership {
-    /// The voters; two sets while a change is under way.
+    /// The voter sets: two during joint consensus.
     configs: Vec<Vec<u64>>,
     /// Voters and learners.
     members: Vec<WireMember>,
@@ -119,7 +119,7 @@ impl TryFrom<WireMembership> for Membership {
                 (member.id, node)
             })
             .collect();
-        // A membership that was never set is empty, and openraft refuses to make one anew.
+        // An unset membership is empty, which openraft's constructor rejects.
         if configs.is_empty() && nodes.is_empty() {
             return Ok(Self::default());
         }
@@ -189,7 +189,7 @@ where
 
 const MEMBERSHIP_VERSION: u8 = 1;
 
-/// The bytes of a membership in the state store (`Row::Membership`).
+/// Encodes a membership for the state store (`Row::Membership`).
 pub(crate) fn encode_stored_membership(stored: &StoredMembership) -> Result<Bytes, WireError> {
     encode(MEMBERSHIP_VERSION, &WireStoredMembership::from(stored))
 }
@@ -199,7 +199,7 @@ pub(crate) fn decode_stored_membership(bytes: &[u8]) -> Result<StoredMembership,
     decode::<WireStoredMembership>("a stored membership", MEMBERSHIP_VERSION, bytes)?.try_into()
 }
 
-/// The bytes of a membership in a log record.
+/// Encodes a membership for a log record.
 pub(crate) fn encode_membership(membership: &Membership) -> Result<Bytes, WireError> {
     encode(MEMBERSHIP_VERSION, &WireMembership::from(membership))
 }

@@ -1,6 +1,6 @@
-//! What the rules alone cost for streams: deltas of many streams through `Shard::step`, each pushed
-//! to two members who are online, commits at once, no sockets and no disks. Prints nanoseconds per
-//! delta, its two EVENTs included, when the deltas of a stream come one by one and when they gather.
+//! Measures the core's CPU cost for streams. Deltas of many streams pass through `Shard::step` to
+//! two online members each, with instant commits and no I/O. Prints nanoseconds per delta,
+//! including its two EVENTs, for single and batched deltas.
 //!
 //! `cargo run --release -p jindou-core --example delta_cost`
 #![expect(

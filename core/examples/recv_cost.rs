@@ -1,6 +1,7 @@
-//! What one delivery costs: `cargo run --release -p jindou-core --example recv_cost`.
+//! Measures codec and encryption cost per packet: `cargo run --release -p jindou-core --example
+//! recv_cost`.
 //!
-//! Prints nanoseconds per operation for payloads of some sizes, best of five runs.
+//! Prints nanoseconds per operation for several payload sizes, best of five runs.
 #![expect(clippy::unwrap_used, reason = "a measurement, not a service")]
 #![expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "it measures time")]
 

@@ -1,5 +1,5 @@
-//! What the rules alone cost: encrypted person sends through `Shard::step`, commits at once, no
-//! sockets and no disks. Prints nanoseconds per send, its delivery and RECVACK included.
+//! Measures the core's CPU cost for encrypted one-to-one sends through `Shard::step`, with instant
+//! commits and no I/O. Prints nanoseconds per send, including delivery and RECVACK.
 //!
 //! `cargo run --release -p jindou-core --example step_cost`
 #![expect(

@@ -1,19 +1,19 @@
-//! What a channel is, apart from its members: its flags.
+//! Channel flags, lists and types.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The flags of a channel (docs/http-api.md#channels).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ChannelInfo {
-    /// Stored and shown only.
+    /// Stored and reported, but has no effect.
     pub large: bool,
-    /// Nobody may send (19); on a personal channel: the user may not log in.
+    /// Sends are rejected (code 19). On a personal channel, the user cannot log in.
     pub ban: bool,
-    /// Nobody may send (24).
+    /// Sends are rejected (code 24).
     pub disband: bool,
-    /// On a personal channel: that user may not send from a client (25).
+    /// On a personal channel, the user's client sends are rejected (code 25).
     pub send_ban: bool,
-    /// Stored and shown only.
+    /// Stored and reported, but has no effect.
     pub allow_stranger: bool,
 }
 
@@ -26,7 +26,7 @@ pub enum Flag {
 }
 
 impl ChannelInfo {
-    /// These flags with one of them changed.
+    /// Returns a copy with one flag changed.
     #[must_use]
     pub fn with(self, flag: Flag, value: bool) -> Self {
         match flag {
@@ -37,71 +37,71 @@ impl ChannelInfo {
     }
 }
 
-/// Which list of a channel.
+/// One of a channel's uid lists.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize,
 )]
 pub enum List {
-    /// Who belongs to the channel and gets its messages.
+    /// Subscribers, who receive the channel's messages.
     Members,
-    /// Who may not send.
+    /// Users who may not send.
     Deny,
-    /// When not empty: who alone may send.
+    /// If non-empty, the only users who may send.
     Allow,
-    /// Of a temporary channel: who gets its messages without belonging to it.
+    /// Non-member recipients of a temporary channel.
     Recipients,
 }
 
-/// What happens to a list.
+/// An update to a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ListChange {
     /// The uids are added.
     Add,
     /// The uids are removed.
     Remove,
-    /// The list becomes the uids.
+    /// The uids replace the list.
     Set,
     /// The list becomes empty.
     Clear,
 }
 
-/// Channel types with rules of their own (docs/protocol.md#channel-types).
+/// Channel types with special rules (docs/protocol.md#channel-types).
 pub mod kind {
-    /// Two people; stored id `a@b`.
+    /// A one-to-one chat, with the stored ID `a@b`.
     pub const PERSON: u8 = 1;
-    /// Subscribers.
+    /// A group of subscribers.
     pub const GROUP: u8 = 2;
-    /// Subscribers and a visitor (the part of the id before `|`); anyone may send.
+    /// Subscribers and a visitor (the part of the ID before `|`); anyone may send.
     pub const CUSTOMER_SERVICE: u8 = 3;
     /// Anyone may send.
     pub const INFO: u8 = 6;
-    /// No conversations by messages.
+    /// Messages do not create conversations.
     pub const DATA: u8 = 7;
-    /// Recipients come with the send.
+    /// Each send lists its recipients.
     pub const TEMP: u8 = 8;
     /// No conversations at all.
     pub const LIVE: u8 = 9;
-    /// Subscribers and the visitor whose uid is the channel id.
+    /// Subscribers and the visitor whose uid is the channel ID.
     pub const VISITORS: u8 = 10;
-    /// Two: `user@agent`.
+    /// A user and an agent, with the stored ID `user@agent`.
     pub const AGENT: u8 = 11;
 
-    /// Whether commands of a channel of this type are fetched by those who missed them.
+    /// Whether recipients can fetch missed command messages in this channel type.
     pub(crate) fn keeps_cursors(kind: u8) -> bool {
         !matches!(kind, DATA | TEMP | LIVE)
     }
 
-    /// Whether the recipients of a channel stand in its id.
+    /// Whether the channel ID names the recipients.
     pub(crate) fn is_pair(kind: u8) -> bool {
         matches!(kind, PERSON | AGENT)
     }
 
-    /// Whether channels of this type look at their flags.
+    /// Whether this channel type enforces its flags.
     pub fn has_flags(kind: u8) -> bool {
         !matches!(kind, INFO | CUSTOMER_SERVICE | VISITORS | AGENT)
     }
 
-    /// Whether the messages of channels of this type are for members and nobody else.
+    /// Whether this channel type delivers to members only.
     pub(crate) fn has_only_members(kind: u8) -> bool {
         !is_pair(kind) && !matches!(kind, CUSTOMER_SERVICE | VISITORS)
     }

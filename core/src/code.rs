@@ -1,11 +1,10 @@
-//! Reason codes: the one table of what CONNACK, SENDACK and DISCONNECT may say
-//! (docs/protocol.md#reason-codes).
+//! Reason codes for CONNACK, SENDACK and DISCONNECT (docs/protocol.md#reason-codes).
 
 /// Defines [`Code`] and its conversions from one table.
 macro_rules! codes {
     ($($(#[doc = $doc:literal])+ $name:ident = $value:literal,)+) => {
-        /// Why the server answered as it did. The wire carries the `u8`; a plugin may send
-        /// numbers that are not in this table, so frames keep the raw byte.
+        /// A reason code, one byte on the wire. Plugins may send values outside this table, so
+        /// frames keep the raw byte.
         #[derive(
             Clone,
             Copy,
@@ -26,7 +25,7 @@ macro_rules! codes {
         }
 
         impl Code {
-            /// Every code, in the order of its number.
+            /// All codes in numeric order.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
             /// The name used in JSON-RPC error objects and in logs.
@@ -56,9 +55,9 @@ codes! {
     Success = 1,
     /// CONNACK: wrong token.
     AuthFail = 2,
-    /// SENDACK: the sender is no subscriber, also of a channel that does not exist.
+    /// SENDACK: the sender is not a subscriber, or the channel does not exist.
     SubscriberNotExist = 3,
-    /// SENDACK: the sender is on the deny list of the channel (person: of the receiver).
+    /// SENDACK: the sender is on the channel's deny list (in a person channel, the recipient's).
     InBlacklist = 4,
     /// Not sent.
     ChannelNotExist = 5,
@@ -72,17 +71,17 @@ codes! {
     PayloadDecodeError = 9,
     /// Not sent.
     ForwardSendPacketError = 10,
-    /// SENDACK: the message is too large for a frame to its receivers.
+    /// SENDACK: the message does not fit in a RECV frame.
     NotAllowSend = 11,
-    /// DISCONNECT: the session was ended by the server.
+    /// DISCONNECT: the server closed the session.
     ConnectKick = 12,
-    /// SENDACK: the channel has an allow list without the sender.
+    /// SENDACK: the sender is not on the channel's allow list.
     NotInWhitelist = 13,
     /// Not sent.
     QueryTokenError = 14,
-    /// SENDACK: the node could not do it now; the client may send again.
+    /// SENDACK: temporary failure; the client may retry.
     SystemError = 15,
-    /// SENDACK: the channel id is too long, or names no person.
+    /// SENDACK: the channel ID is too long, or is not a valid uid in a person channel.
     ChannelIDError = 16,
     /// Not sent.
     NodeMatchError = 17,
@@ -112,7 +111,7 @@ impl From<Code> for u8 {
     }
 }
 
-/// The number is in no row of the table.
+/// A value that is not a known reason code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown reason code {0}")]
 pub struct UnknownCode(pub u8);

@@ -1,6 +1,7 @@
-//! What is rejected while the cluster is out of disk space (docs/disk-space.md).
+//! Write rejection while the cluster is out of disk space (docs/disk-space.md).
 //!
-//! The shard that receives a write rejects it before its first transmission, so the rejection is definite (G5).
+//! The shard that receives a write rejects it before its first transmission, so the rejection is
+//! definite (G5).
 
 use crate::{
     channel_info::{List, ListChange},

@@ -1,11 +1,11 @@
-//! How long things take: counts by duration, exact to a quarter, from which percentiles come.
+//! A log-linear latency histogram with a relative error of at most 25%.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Four to each doubling, up to half a minute.
+/// Four buckets per power of two, up to about 30 seconds.
 const PLACES: usize = 96;
 
-/// See the module. Counts only grow; what happened in a time is the difference of two.
+/// Cumulative counts by duration. Subtract two snapshots to get the samples of an interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Durations([u64; PLACES]);
 
@@ -15,7 +15,6 @@ impl Default for Durations {
     }
 }
 
-/// Where a duration is counted.
 fn place(us: u64) -> usize {
     let top = usize::try_from(us.max(1).ilog2()).unwrap_or(0);
     let quarter = |shift: usize| usize::try_from((us >> shift) & 3).unwrap_or(0);
@@ -23,40 +22,40 @@ fn place(us: u64) -> usize {
     place.min(PLACES - 1)
 }
 
-/// The longest duration that is counted there.
+/// The inclusive upper bound of a bucket.
 fn longest_us(place: usize) -> u64 {
     let of_place = u64::try_from(place).unwrap_or(0);
     if place < 4 { of_place } else { ((5 + of_place % 4) << (place / 4 - 1)) - 1 }
 }
 
 impl Durations {
-    /// Something took so many microseconds.
+    /// Records one sample, in microseconds.
     pub fn count(&mut self, us: u64) {
         if let Some(count) = self.0.get_mut(place(us)) {
             *count += 1;
         }
     }
 
-    /// Those of both.
+    /// Returns the sum of both histograms.
     #[must_use]
     pub fn and(mut self, other: &Self) -> Self {
         self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own += other);
         self
     }
 
-    /// Those that have come since an earlier look.
+    /// Returns the samples recorded since an earlier snapshot.
     #[must_use]
     pub fn since(mut self, before: &Self) -> Self {
         self.0.iter_mut().zip(&before.0).for_each(|(now, old)| *now = now.saturating_sub(*old));
         self
     }
 
-    /// How many there are.
+    /// The number of samples.
     pub fn total(&self) -> u64 {
         self.0.iter().sum()
     }
 
-    /// How many microseconds so many per cent of them took at most; `None`: there are none.
+    /// An upper bound on the percentile in microseconds, or `None` if there are no samples.
     pub fn percentile(&self, percent: u64) -> Option<u64> {
         let wanted = self.total().saturating_mul(percent).div_ceil(100).max(1);
         let mut seen = 0;

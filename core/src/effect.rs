@@ -1,8 +1,8 @@
-//! The seam between the rules and the world: events in, effects out.
+//! The I/O boundary of the core: events in, effects out.
 //!
-//! `Shard::step(now, inbox, outbox)` reads events and writes effects and does nothing else. The
-//! driver (for real: `jindou-net` and `src/`; in tests: a simulator) gathers the one and performs
-//! the other, in order.
+//! `Shard::step(now, inbox, outbox)` only reads events and writes effects. The driver (`jindou-net`
+//! and `src/` in production, a simulator in tests) collects the events and executes the effects in
+//! order.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -24,187 +24,183 @@ use crate::{
     trace::Step,
 };
 
-/// More terms than elections can have taken since a disk was copied or a leader replaced. Who refuses the leaders of
-/// before skips a multiple of them, in which nobody leads.
+/// More terms than elections can have used since a disk was copied or a leader replaced. A node
+/// fences earlier leaders by skipping a multiple of this; skipped terms have no leader.
 pub const TERMS_SKIPPED: u64 = 1 << 20;
 
-/// The time of a step, passed in.
+/// The current time, supplied by the driver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
     /// Unix time in milliseconds. May jump.
     pub unix_ms: i64,
-    /// Milliseconds of a clock that never goes back, from any origin. For deadlines.
+    /// Monotonic milliseconds from an arbitrary origin, for deadlines.
     pub mono_ms: u64,
-    /// The same clock in microseconds, to measure with.
+    /// The same clock in microseconds, for latency measurement.
     pub mono_us: u64,
 }
 
 impl Now {
-    /// [`Now::mono_ms`], signed: for what must be told apart by time. Wall clocks jump, and differ
-    /// between nodes.
+    /// [`Now::mono_ms`] as a signed value, for ordering events. Wall clocks jump and differ between
+    /// nodes.
     pub(crate) fn clock_ms(self) -> i64 {
         i64::try_from(self.mono_ms).unwrap_or(i64::MAX)
     }
 }
 
-/// Which listener accepted a connection.
+/// The listener that accepted a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
-    /// Frames straight on TCP.
+    /// Plain TCP.
     Tcp,
     /// WebSocket.
     Ws,
 }
 
-/// Names a read of the state store that is under way.
+/// Identifies an in-flight read of the state store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ReadId(pub u64);
 
-/// What a committed entry holds.
+/// The payload of a committed entry.
 #[derive(Clone, Debug)]
 pub enum Committed {
-    /// Nothing (a leader's first entry).
+    /// A no-op (a leader's first entry).
     Blank,
     /// An archived [`crate::entry::Entry`].
     Entry(Bytes),
-    /// A change of the group's members, opaque to the core.
+    /// A Raft membership change, opaque to the core.
     Membership(Bytes),
 }
 
 /// Another node, as seen by one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerState {
-    /// What is sent from now on arrives in order, until it is down.
+    /// Envelopes sent from now on arrive in order until the peer goes down.
     Up {
-        /// Drawn by the node at its start: with another one, all its sessions are new.
+        /// Generated when the node starts. A new value means that its previous sessions are gone.
         incarnation: u64,
         shard_count: u16,
     },
-    /// What was sent since it came up may be lost, whole or in part, but nothing after a loss
-    /// arrives.
+    /// Envelopes sent since the peer came up may be lost, but none arrives after a lost one.
     Down,
-    /// It has been down for so long that it counts as dead: its sessions are gone.
+    /// Down for long enough to be considered dead; its sessions are gone.
     Dead,
-    /// It belongs to the cluster no more. Told after [`Self::Down`] if it was up.
+    /// Removed from the cluster. Follows [`Self::Down`] if the peer was up.
     Removed,
 }
 
-/// The target on another node.
+/// The destination shard on another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Place {
-    /// The shard that holds this slot there.
+    /// The shard that hosts this Raft group on that node.
     Slot(SlotId),
-    /// This shard.
+    /// A specific shard.
     Shard(ShardId),
 }
 
-/// What happened, as the driver tells it.
+/// An input from the driver.
 #[derive(Debug)]
 pub enum Event {
-    /// A socket was accepted. The driver chose the id.
+    /// A socket was accepted. The driver assigns the ID.
     Opened {
         conn: ConnId,
         /// The listener.
         port: Port,
-        /// The other end.
+        /// The remote address.
         peer: SocketAddr,
     },
-    /// Bytes came; they stand in [`Inbox::bytes`].
+    /// Bytes were received into [`Inbox::bytes`].
     Bytes {
         conn: ConnId,
-        /// Where in the inbox.
+        /// The range in the inbox.
         range: Range<usize>,
     },
-    /// The socket is gone (closed by the peer, failed, or its output was over the bound). Nothing
-    /// follows for this connection.
+    /// The socket was closed by the peer, failed, or exceeded its output limit. This is the
+    /// connection's last event.
     Closed { conn: ConnId },
     /// From another shard of this node.
     Envelope(Envelope),
     /// From this shard's API.
     Request {
-        /// Names the caller.
+        /// Identifies the caller.
         token: RequestToken,
         to: Target,
         request: Request,
     },
-    /// A slot of this shard is ready to take entries: its rows, read at start or after a
-    /// snapshot was installed. Everything known of the slot before is void.
+    /// A Raft group is ready to apply entries, at startup or after a snapshot was installed. All
+    /// earlier in-memory state of the group is invalid.
     SlotOpened {
         slot: SlotId,
-        /// What must be in memory.
+        /// The rows that must stay in memory.
         rows: Box<SlotRows>,
     },
-    /// The slot's leader is this shard, or is not any more.
+    /// This shard gained or lost leadership of the Raft group.
     Leading {
         slot: SlotId,
-        /// Whether it leads and its own first entry is committed.
+        /// Whether it is the leader and has committed its first entry.
         leading: bool,
     },
-    /// Who leads a slot of this shard changed, as this node's replica or a peer's word has it. Higher
-    /// terms win; `None`: nobody is known.
+    /// The leader of one of this shard's Raft groups changed, according to the local replica or a
+    /// peer. Higher terms win.
     Leader {
         slot: SlotId,
-        /// The leader's node; may be this one, then [`Event::Leading`] tells when it serves.
+        /// `None` if unknown. If it is this node, [`Event::Leading`] reports when it can serve.
         leader: Option<NodeId>,
         term: u64,
     },
-    /// For these slots, which this shard leads, a majority of the voters can elect nobody else before
-    /// the given `Now::mono_ms`: until then what is in memory is the newest there is (G7).
+    /// Leader leases: these Raft groups cannot elect another leader before the given
+    /// `Now::mono_ms`, so in-memory state is current until then (G7).
     Leases(Vec<(SlotId, u64)>),
     /// The links between this shard and the shards of another node came up or went down.
     Peer {
         node: NodeId,
-        /// How it is now.
+        /// The new state.
         state: PeerState,
     },
-    /// From a shard of another node, in the order in which that shard sent.
+    /// From a shard of another node, in send order.
     Remote {
-        /// The node that sent.
         from: NodeId,
         envelope: Envelope,
     },
-    /// An entry of a slot is committed. In index order; the next one may come before
-    /// [`Effect::Applied`] of this one.
+    /// An entry was committed. Entries arrive in index order, possibly before the previous one's
+    /// [`Effect::Applied`].
     Committed {
         slot: SlotId,
-        /// Its position.
         log_id: LogId,
-        /// What it holds.
         body: Committed,
     },
-    /// A proposal will not be committed by this leader, or it is not known whether (leadership
-    /// was lost). Callers get a retryable answer.
+    /// A proposal failed, or its outcome is unknown because leadership was lost. Callers get a
+    /// retryable error.
     ProposeFailed {
         slot: SlotId,
         /// The number given in [`Effect::Propose`].
         proposal: u64,
     },
-    /// The answer to [`Effect::Read`].
+    /// The result of [`Effect::Read`].
     Read {
-        /// Names the read.
         id: ReadId,
         rows: Rows,
     },
-    /// The state lane has taken over this many bytes of [`Effect::Persist`] (see
+    /// The storage thread has accepted this many bytes of [`Effect::Persist`] (see
     /// [`Outbox::persist_size`]).
     Persisted { size: usize },
-    /// The process is told to stop. Alone, it takes no new sends, and waiting ones finish. With
-    /// peers it goes on serving while its slots are handed over, and after that through their new
-    /// leaders, so that clients see no error.
+    /// Graceful shutdown has begun. A single node rejects new sends and finishes pending ones. A
+    /// cluster member keeps serving while it transfers leadership, and then through the new
+    /// leaders, so that clients see no errors.
     Drain,
-    /// All nodes of the cluster read entries of this format. It only rises.
+    /// All nodes support this entry format. It never decreases.
     Format(u8),
     /// The disk space state has changed.
     DiskSpace(DiskStatus),
-    /// Message ids may stand for times up to `until_ms`. An earlier run of this node may have used those up to
-    /// `after_ms`. Both only rise. Comes before clients and slots do; until then sends of the API wait.
+    /// Message IDs may use timestamps up to `until_ms`; a previous incarnation may have used those
+    /// up to `after_ms`. Neither decreases. This event precedes clients and Raft groups, and API
+    /// sends wait for it.
     IdTimes {
         /// In Unix ms.
         after_ms: i64,
         /// In Unix ms.
         until_ms: i64,
     },
-    /// The receiver of webhooks has taken a [`Dispatch`], or there is none for it.
+    /// The webhook endpoint accepted a [`Dispatch`], or no endpoint subscribes to it.
     Dispatched {
         slot: SlotId,
         /// [`Dispatch::incarnation`].
@@ -212,115 +208,116 @@ pub enum Event {
         /// [`Dispatch::number`].
         number: u64,
     },
-    /// The datasource has been asked for system accounts, at the start or by [`Effect::FetchSystems`].
+    /// The datasource was queried for system accounts, at startup or after
+    /// [`Effect::FetchSystemAccounts`].
     SystemsSourced {
-        /// Their uids, which count beside those of group 0; `None`: it has not answered.
+        /// These supplement the accounts in the metadata group. `None` if the query failed.
         uids: Option<Arc<[Name]>>,
     },
-    /// The answer to [`Effect::CheckToken`].
+    /// The result of [`Effect::CheckToken`].
     TokenChecked {
-        /// Whose token it is.
+        /// The connection that presented the token.
         conn: ConnId,
         outcome: Result<TokenGrant, TokenFault>,
     },
-    /// From now on somebody judges what clients send, or nobody any more.
+    /// Moderation of client sends was enabled or disabled.
     Hooks { are_on: bool },
-    /// Who else wants to hear of messages, beside the receiver of webhooks: bits of [`crate::notice::tell`].
+    /// Message events wanted by consumers other than the webhook endpoint: bits of
+    /// [`crate::notice::webhook_flag`].
     Tells { tells: u8 },
-    /// The answer to [`Effect::Judge`].
+    /// The result of [`Effect::Moderate`].
     Judged {
-        /// [`Candidate::number`].
+        /// [`ModerationRequest::number`].
         number: u64,
         verdict: Verdict,
     },
 }
 
-/// What a step asks of the world; performed in order, after `step` returns.
+/// An action for the driver. Effects are executed in order after `step` returns.
 #[derive(Debug)]
 pub enum Effect {
-    /// Bytes for a connection; they stand in [`Outbox::bytes`].
+    /// Writes part of [`Outbox::bytes`] to a connection.
     Write {
         conn: ConnId,
-        /// Where in the outbox.
+        /// The range in the outbox.
         range: Range<usize>,
     },
-    /// The connection ends: what was written before leaves first, then the socket closes. No
-    /// [`Event::Closed`] follows.
+    /// Flushes earlier writes and closes the socket. No [`Event::Closed`] follows.
     Close { conn: ConnId },
     /// Backpressure: stops or resumes reading a connection's socket. Reads already in flight may still arrive.
     Reading { conn: ConnId, is_paused: bool },
-    /// For whom a connection counts that came from a trusted gateway, if addresses are counted: told once. Above the
-    /// bound of an address it is cut off, and [`Event::Closed`] follows.
+    /// Attributes a connection from a trusted proxy to a client address. Emitted once, and only if
+    /// per-address limits are enabled. A connection over the limit is closed, and [`Event::Closed`]
+    /// follows.
     Named {
         conn: ConnId,
-        /// The client behind the gateway, or the other end itself.
+        /// The client behind the proxy, or else the socket's remote address.
         client: IpAddr,
     },
     /// To another shard of this node; the driver publishes once per target and step.
     Send { to: ShardId, envelope: Envelope },
-    /// To a shard of another node. Kept in order per target; lost when the links go down, which
-    /// [`Event::Peer`] tells. Without a link it is dropped.
+    /// To a shard of another node, ordered per target. The envelope is lost if there is no link or
+    /// the link goes down, which [`Event::Peer`] reports.
     Forward {
         to: NodeId,
-        /// Which of its shards.
         place: Place,
         envelope: Envelope,
     },
-    /// This shard has learned who leads a slot: for the node's routes and its health.
+    /// Reports a Raft group's leader, for the node's routing and health checks.
     LeaderKnown { slot: SlotId, leader: Option<NodeId> },
-    /// A key of the cluster's own state has a new value (group 0, applied here).
+    /// A metadata key changed on the local replica of the metadata group.
     ClusterKey { key: String, value: Bytes },
-    /// An entry for a slot that this shard leads.
+    /// Proposes an entry to a Raft group that this shard leads.
     Propose {
         slot: SlotId,
-        /// Comes back in [`Event::ProposeFailed`].
+        /// Echoed in [`Event::ProposeFailed`].
         proposal: u64,
         /// An archived [`crate::entry::Entry`].
         entry: Bytes,
     },
-    /// State and applied position, for the state lane; not fsynced (the log is the truth).
+    /// Sends rows and the applied position to the storage thread. Not fsynced: the log provides
+    /// durability.
     Persist(Persist),
-    /// The committed entry has been applied and its [`Effect::Persist`] handed over.
+    /// The committed entry has been applied and its [`Effect::Persist`] emitted.
     Applied {
         slot: SlotId,
-        /// Its position.
         log_id: LogId,
     },
-    /// A question to the state lane.
+    /// Reads from the state store.
     Read {
-        /// Comes back in [`Event::Read`].
+        /// Echoed in [`Event::Read`].
         id: ReadId,
-        /// The slot it concerns.
         slot: SlotId,
         read: Read,
     },
-    /// The answer to [`Event::Request`].
+    /// The response to [`Event::Request`].
     Reply {
-        /// Names the caller.
+        /// Identifies the caller.
         token: RequestToken,
         reply: Reply,
     },
-    /// Something an operator should know, refused clients among it; the driver logs it. Never holds
-    /// tokens or content.
+    /// A warning for the driver to log, such as a rejected client. Never contains tokens or
+    /// payloads.
     Warn(String),
-    /// Something to tell the receiver of webhooks. Bounded: a slot has a window of them under way,
-    /// until [`Event::Dispatched`].
+    /// Sends a webhook event. Each Raft group has a limited window of events awaiting
+    /// [`Event::Dispatched`].
     Dispatch(Dispatch),
-    /// A send hangs on what the datasource says: it is to be asked now.
-    /// [`Event::SystemsSourced`] answers.
+    /// Queries the datasource now, because a send depends on it. Completed by
+    /// [`Event::SystemAccountsFetched`].
     FetchSystems,
-    /// A client shows a JWT, and waits until [`Event::TokenChecked`] says whether it is good.
+    /// Verifies a client's JWT. The login waits for [`Event::TokenChecked`].
     CheckToken(Box<TokenCheck>),
-    /// A client's SEND is to be judged. Bounded, and waited for only so long; [`Event::Judged`] answers.
+    /// Submits a client's SEND to the hook. Limited in number and subject to a timeout. Completed
+    /// by [`Event::Moderated`].
     Judge(Box<Candidate>),
-    /// A step of a message, if the settings ask for them.
+    /// A message trace record, if tracing is enabled.
     Trace(Box<Step>),
 }
 
 /// Events of one step.
 #[derive(Debug, Default)]
 pub struct Inbox {
-    /// In the order in which they happened.
+    /// In order of occurrence.
     pub events: Vec<Event>,
     /// The bytes that [`Event::Bytes`] points at.
     pub bytes: Vec<u8>,
@@ -329,14 +326,14 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// Adds bytes that came for a connection.
+    /// Appends bytes received on a connection.
     pub fn push_bytes(&mut self, conn: ConnId, bytes: &[u8]) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(bytes);
         self.events.push(Event::Bytes { conn, range: start..self.bytes.len() });
     }
 
-    /// Forgets what was read; keeps the memory.
+    /// Empties the inbox and keeps its capacity.
     pub fn clear(&mut self) {
         self.events.clear();
         self.bytes.clear();
@@ -351,39 +348,39 @@ impl Inbox {
 /// Effects of one step.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    /// In the order in which they must happen.
+    /// In execution order.
     pub effects: Vec<Effect>,
     /// The bytes that [`Effect::Write`] points at.
     pub bytes: Vec<u8>,
 }
 
 impl Outbox {
-    /// Forgets what was performed; keeps the memory.
+    /// Empties the outbox and keeps its capacity.
     pub fn clear(&mut self) {
         self.effects.clear();
         self.bytes.clear();
     }
 
-    /// What one [`Persist`] counts for, in bytes: the same on both sides of the seam.
+    /// The accounted size of a [`Persist`] in bytes, shared by the core and the driver.
     pub fn persist_size(persist: &Persist) -> usize {
         persist.rows.iter().map(crate::row::Row::size).sum::<usize>() + 64
     }
 }
 
-/// What `step` leaves behind.
+/// Tells the driver when to call `step` again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stepped {
-    /// There is work left that needs no event (a large fan-out in slices): step again soon, after
-    /// other tasks had a turn.
+    /// Work remains that needs no event, such as a sliced fan-out. Step again after yielding to
+    /// other tasks.
     pub more: bool,
     /// Step again at this time (`Now::mono_ms`) at the latest.
     pub wake_at_ms: Option<u64>,
 }
 
-/// Who performs the effects that are not about connections, rings or callers: for real the wiring in
-/// `src/`, in tests a simulator. Called on the shard's thread, must not block.
+/// Executes the effects that do not involve connections, rings or API callers. Implemented by the
+/// wiring in `src/` and by the simulator. Runs on the shard's thread and must not block.
 pub trait Executor {
-    /// Performs an effect; never a [`Effect::Write`], [`Effect::Close`], [`Effect::Named`], [`Effect::Send`] or
-    /// [`Effect::Reply`].
+    /// Executes an effect other than [`Effect::Write`], [`Effect::Close`],
+    /// [`Effect::ClientAddress`], [`Effect::Send`] or [`Effect::Reply`].
     fn perform(&mut self, effect: Effect);
 }

@@ -1,8 +1,9 @@
-//! Raft entries: what replicas agree on, and nothing else.
+//! Raft log entries and the replicated commands in them.
 //!
-//! An entry carries many commands (ARCHITECTURE.md#the-life-of-a-message). One rkyv encoding serves the log, the wire
-//! and apply. Everything that depends on a clock, on dice or on another slot was decided before
-//! the entry was proposed and stands in it, so that apply is a function of state and entry.
+//! An entry carries many commands (ARCHITECTURE.md#the-life-of-a-message). The log, replication and
+//! apply share one rkyv encoding. The leader resolves anything that depends on a clock, randomness
+//! or another Raft group before proposing and records it in the entry, so apply is a function of
+//! state and entry.
 
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
@@ -23,36 +24,35 @@ pub use conversation::{ConversationAction, ConversationChange, DeviceAction, Dev
 pub use swap::{KeyChange, KeySwap};
 pub use text::{AsCount, AsText, AsTexts, NamedTimes, Shared};
 
-/// The newest format of entries that this release tells others it reads, and so writes. A format adds commands
-/// ([`Command::format`]); leaders write them when all nodes of the cluster read them (decision 0014).
+/// The newest entry format that this release advertises and writes. Each format adds commands
+/// ([`Command::format`]), which leaders write once all nodes support it (decision 0014).
 pub const FORMAT: u8 = 5;
 
-/// Under this key group 0 keeps the format that all nodes read, one byte; without it, the first.
+/// The metadata key of the format that all nodes support (one byte). If absent, the format is 1.
 pub const FORMAT_KEY: &str = "cluster/format";
 
-/// What the keys of managers who have logged out begin with, in group 0.
+/// The prefix of the metadata keys that record manager logouts.
 pub const LOGOUT_PREFIX: &str = "logout/";
 
-/// The largest command, and the most that an accumulator may be configured to gather for one entry,
-/// in bytes. An entry of that, or an envelope with it, fits the largest frame of a link (16 MiB): one
-/// that does not would never reach a follower, and stop its slot.
+/// The size limit in bytes for a command, and for the configured size of an accumulator. Such an
+/// entry or envelope fits the largest link frame (16 MiB). A larger one could never be replicated
+/// and would stall its Raft group.
 pub(crate) const COMMAND_SIZE_MAX: usize = 8 << 20;
 
-/// One Raft entry of a slot. Its bytes: the head's five numbers as little-endian u64, then the
-/// archived commands, so that a leader knows its own entry without decoding it.
+/// A Raft entry. It is encoded as five little-endian u64 header fields followed by the archived
+/// commands, so that a leader can recognize its own entry without decoding it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Who proposed, and which of its proposals.
     pub head: EntryHead,
-    /// The commands, in the order in which they take effect.
+    /// In apply order.
     pub commands: Vec<Command>,
 }
 
-/// How long the slot remembers sends (G4). It is the proposer's setting: nodes may have different
-/// ones, replicas must forget alike.
+/// The deduplication window (G4). The entry carries the proposer's setting, because nodes may be
+/// configured differently but replicas must evict identically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DedupeWindow {
-    /// How many, at most.
+    /// The maximum number of records.
     pub count_max: u64,
     pub ms: u64,
 }
@@ -60,18 +60,18 @@ pub struct DedupeWindow {
 /// The first 40 bytes of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryHead {
-    /// A number that a shard draws at its start, so that a leader finds the callers that wait for
-    /// its own entries and nobody answers for another's.
+    /// Generated when the shard starts, so that a leader matches waiting callers only to its own
+    /// entries.
     pub proposer: u64,
-    /// The proposer's count of proposals in this slot.
+    /// The proposer's proposal counter for this Raft group.
     pub proposal: u64,
-    /// Unix time in milliseconds at the leader when it proposed. Apply knows no other time.
+    /// The leader's Unix time in milliseconds at proposal. This is the only clock that apply uses.
     pub time_ms: i64,
-    /// What of the sends before this entry is still remembered.
+    /// The window applied to sends before this entry.
     pub window: DedupeWindow,
 }
 
-/// A message that asks for a seq. The leader has checked that it may be sent.
+/// A message that the leader has authorized and that has no seq yet.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NewMessage {
     /// 63-bit snowflake.
@@ -88,17 +88,17 @@ pub struct NewMessage {
     pub setting: u8,
     /// Seconds; stored only.
     pub expire: u32,
-    /// With the setting bit.
+    /// Present if the topic setting bit is set.
     #[rkyv(with = AsText)]
     pub topic: OptionalName,
-    /// Stream number of old clients.
+    /// The stream number sent by older clients.
     #[rkyv(with = AsText)]
     pub stream_no: OptionalName,
-    /// How receivers see the channel, when it can't be derived.
+    /// The channel ID that recipients see, if it cannot be derived.
     #[rkyv(with = rkyv::with::Map<AsText>)]
     pub shown: Option<Name>,
-    /// The first message of a person channel opens a conversation for both
-    /// (docs/messages.md#new-conversations; depends on a setting, so it stands in the entry).
+    /// Whether the first message of a person channel creates both users' conversations
+    /// (docs/messages.md#new-conversations). Recorded in the entry because it depends on a setting.
     pub opens_conversations: bool,
     /// Plaintext content.
     pub payload: Bytes,
@@ -111,27 +111,28 @@ impl NewMessage {
     }
 }
 
-/// One change of a slot's state.
+/// A change to a Raft group's state.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Command {
     Message(NewMessage),
-    /// Writes all flags of a channel, and makes it if there is none.
+    /// Sets all flags of a channel, creating it if necessary.
     SetInfo {
         channel: ChannelId,
-        /// Its flags. `None`: default flags, and only if the channel does not exist.
+        /// `None` creates a missing channel with default flags and leaves an existing one
+        /// unchanged.
         info: Option<ChannelInfo>,
     },
     /// Sets the disband flag of an existing channel.
     Disband {
         channel: ChannelId,
     },
-    /// Changes a list of a channel, and through the outbox the conversations that follow. Of members
-    /// and of a deny list only written until all nodes read [`Self::ReviseList`].
+    /// Updates a channel list and, through the outbox, the affected conversations. For members and
+    /// deny lists, [`Self::ChangeListV3`] replaces it once all nodes support that.
     ChangeList {
         channel: ChannelId,
         list: List,
         change: ListChange,
-        /// Whom. Never blank.
+        /// Never blank.
         #[rkyv(with = AsTexts)]
         uids: Vec<Name>,
     },
@@ -142,157 +143,154 @@ pub enum Command {
         device_flag: u8,
         /// 0 slave, 1 master.
         device_level: u8,
-        /// The token; empty: nobody can log in with it.
+        /// An empty token disables login.
         token: String,
-        /// Only if there is a row for the device already (device_quit).
+        /// Applies only if the device is already registered (device_quit).
         only_existing: bool,
     },
-    /// Changes a conversation of a user of this slot.
+    /// Changes a conversation of a user in this Raft group.
     Conversation(ConversationChange),
-    /// Commands that another slot's outbox sends. Takes effect once per (source, index).
+    /// Changes from another Raft group's outbox. Applied once per (source, index).
     FromOutbox {
-        /// The slot that sent.
+        /// The source Raft group.
         source: u16,
-        /// The index of the entry there that made the row. One row per entry and target.
+        /// The index of the source entry that created the row. There is one row per entry and
+        /// target.
         index: u64,
-        /// What to do here.
         changes: Vec<ConversationChange>,
     },
-    /// The targets have committed: the outbox rows up to `index` for `target` go.
+    /// Deletes the outbox rows up to `index`, which `target` has committed.
     OutboxDone {
-        /// The slot that has committed.
+        /// The target Raft group.
         target: u16,
-        /// The index up to which.
         index: u64,
     },
-    /// A key of the cluster's own state (group 0 only): the first value written stands.
+    /// Sets a metadata key if it is absent (metadata group only).
     SetClusterKey {
         /// The key, e.g. `jwt_secret`.
         key: String,
         value: Vec<u8>,
     },
-    /// A key of the cluster's own state becomes this value; an empty one: it goes.
+    /// Overwrites a metadata key. An empty value deletes it.
     WriteClusterKey {
         key: String,
         value: Vec<u8>,
     },
-    /// Stores a message whose recipients came with the send.
+    /// Stores a message with explicit recipients.
     MessageTo {
-        /// The message. Boxed: no command may take more room in an entry than the largest of the
-        /// first release, or its entries could not be read any more.
+        /// Boxed because no archived command may exceed the largest one of the first release;
+        /// otherwise that release's entries would become unreadable.
         message: Box<NewMessage>,
-        /// The recipients. Not stored; whoever leads later delivers to them.
+        /// Not stored in the state. A later leader uses them for redelivery.
         #[rkyv(with = AsTexts)]
         recipients: Vec<Name>,
     },
-    /// What entries up to this index have stored has reached those who were online. Not state:
-    /// followers forget what they keep to deliver when they come to lead.
+    /// Messages up to this index have reached their online recipients. Changes no state, but lets
+    /// followers drop the messages that they retain for redelivery.
     Delivered {
         index: u64,
     },
-    /// Adds or removes system accounts (group 0 only).
+    /// Adds or removes system accounts (metadata group only).
     ChangeSystems {
-        /// They are added; else they go.
+        /// True to add, false to remove.
         add: bool,
-        /// Whom. Never blank.
+        /// Never blank.
         #[rkyv(with = AsTexts)]
         uids: Vec<Name>,
     },
     /// Appends an event to a stream.
     StreamEvent(Box<StreamEvent>),
-    /// A channel wants a client number for a stream.
+    /// Claims a `client_msg_no` for a channel's stream.
     ClaimStream(Box<StreamClaim>),
-    /// Makes the rows in which the positions of recipients in the commands of a channel stand.
+    /// Creates the recipients' cursors for a channel's command messages.
     OpenCommands {
         base: ChannelId,
-        /// Who has none, as far as the leader knows.
+        /// Recipients without a cursor, as far as the leader knows.
         #[rkyv(with = AsTexts)]
         uids: Vec<Name>,
     },
-    /// A user has fetched commands up to these positions; earlier positions are void.
+    /// Records how far a user has fetched command messages, replacing the previous fetch.
     MarkFetched {
         #[rkyv(with = AsText)]
         uid: Name,
         /// By command channel.
         positions: Vec<(ChannelId, u64)>,
     },
-    /// A user has got what it fetched.
+    /// Acknowledges the user's last fetch.
     AckFetched {
         #[rkyv(with = AsText)]
         uid: Name,
     },
-    /// A session began or ended, and the receiver of webhooks is to be told.
+    /// Queues a webhook event for a session that opened or closed.
     TellStatus {
-        /// [`crate::notice::Notice::Status`].
+        /// [`crate::notice::WebhookRecord::Status`].
         #[rkyv(with = AsText)]
         item: Name,
     },
-    /// Notices have been taken, or are given up: they go.
+    /// Deletes webhook events that were delivered or dropped.
     NoticesDone {
-        /// The number up to which.
+        /// The number of the last event to delete.
         up_to: u64,
-        /// [`crate::notice::NoticeRow::total`] of that one.
+        /// That event's [`crate::notice::WebhookRow::total`].
         total: u64,
     },
-    /// Writes a piece of an import from another server.
+    /// Writes a batch imported from another server.
     Import(Box<Import>),
-    /// The commands that follow were asked for as one change. They take effect unless this has been
-    /// here before: whoever asks goes on asking, and the next leader can't know of the last one's answer.
+    /// Makes the following commands idempotent: they are skipped if the key was already applied.
+    /// Requesters retry, and a new leader cannot know how the previous one responded.
     Once {
-        /// Names who asked, and what.
+        /// Identifies the requester and the request.
         key: [u8; 16],
         /// How many commands follow.
         count: u32,
     },
-    /// Changes the members or the deny list of a channel, and through the outbox the conversations of
-    /// those who come or go by it.
+    /// Updates a channel's members or deny list and, through the outbox, the conversations of the
+    /// users actually added or removed.
     ReviseList {
         channel: ChannelId,
         list: List,
         change: ListChange,
-        /// Whom. Never blank.
+        /// Never blank.
         #[rkyv(with = AsTexts)]
         uids: Vec<Name>,
     },
-    /// Makes the rows in which the positions of recipients in the commands of a channel stand, for
-    /// those who are recipients still.
+    /// Creates cursors for a channel's command messages, for those users who are still recipients.
     OpenCommandsAfter {
         base: ChannelId,
-        /// Who has none, as far as the leader knows.
+        /// Recipients without a cursor, as far as the leader knows.
         #[rkyv(with = AsTexts)]
         uids: Vec<Name>,
-        /// The commands up to this seq were sent before they came.
+        /// Command messages up to this seq were sent before they joined.
         read_to: u64,
     },
-    /// Appends an event to a stream, by the rules of format 3.
+    /// Appends an event to a stream, with format 3 semantics.
     AppendEvent(Box<StreamAppend>),
-    /// As [`Command::TellStatus`], and the slot remembers who was told to be online.
+    /// Like [`Command::NotifyStatus`], and also records which devices were reported online.
     TellPresence {
-        /// [`crate::notice::Notice::Status`]; empty: the receiver has heard it before.
+        /// [`crate::notice::WebhookRecord::Status`]; empty if already reported.
         #[rkyv(with = AsText)]
         item: Name,
-        /// Whose session it is.
         #[rkyv(with = AsText)]
         uid: Name,
-        /// On which device.
         device_flag: u8,
-        /// A connection that the device has now; 0: none.
+        /// One of the device's current connections, or 0.
         conn: u64,
     },
-    /// Changes how far a device has got the commands of its user's channels.
+    /// Updates a device's command message cursors.
     Device(Box<DeviceChange>),
-    /// Appends to a list of group 0, of which the newest are kept: each under `LIST` and its number modulo
-    /// `count_max`, with the number in front, eight bytes. `LISTnext` is the number of the next.
+    /// Appends to a ring buffer in the metadata group. An item's key is `LIST` followed by its
+    /// number modulo `count_max`, and its value starts with the eight-byte number. `LISTnext` holds
+    /// the next number.
     AppendClusterKey {
-        /// What the keys begin with.
+        /// The key prefix.
         list: String,
         value: Vec<u8>,
-        /// How many are kept.
+        /// The number of items retained.
         count_max: u32,
     },
-    /// A hook has changed the message that follows: whoever sends the one of before again gets its place.
+    /// A hook rewrote the next message. A retry of the original is deduplicated against it.
     Changed {
-        /// Under what that one is remembered.
+        /// The original message's deduplication digest.
         original: [u8; 16],
     },
     /// Changes one flag of a channel, which is created if necessary.
@@ -370,31 +368,31 @@ fn list_format(list: List, change: ListChange) -> u8 {
     }
 }
 
-/// Which channel wants a client number.
+/// A channel's claim on a `client_msg_no`.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct StreamClaim {
     #[rkyv(with = AsText)]
     pub client_msg_no: Name,
     pub channel: ChannelId,
-    /// Whose the stream is; empty: not known.
+    /// The stream's sender; empty if unknown.
     #[rkyv(with = AsText)]
     pub from: Name,
-    /// Whoever has it loses it: a message is sent under that number.
+    /// Overrides an existing claim, because a message is being sent with this `client_msg_no`.
     pub replaces: bool,
 }
 
-/// An entry whose bytes do not hold an entry.
+/// A malformed entry.
 #[derive(Debug, thiserror::Error)]
 #[error("the entry does not decode: {0}")]
 pub struct EntryError(String);
 
-/// The archived form of the changes that one outbox row holds.
+/// Encodes the changes of one outbox row.
 pub fn encode_changes(changes: &Vec<ConversationChange>) -> Result<Bytes, EntryError> {
     let bytes = rkyv::to_bytes::<rancor::Error>(changes).map_err(|e| EntryError(e.to_string()))?;
     Ok(Bytes::copy_from_slice(&bytes))
 }
 
-/// Reads an outbox row. The bytes come from a disk: they are validated.
+/// Validates and decodes an outbox row read from disk.
 pub fn decode_changes(bytes: &[u8]) -> Result<Vec<ConversationChange>, EntryError> {
     rkyv::from_bytes::<Vec<ConversationChange>, rancor::Error>(bytes)
         .map_err(|e| EntryError(e.to_string()))
@@ -403,7 +401,7 @@ pub fn decode_changes(bytes: &[u8]) -> Result<Vec<ConversationChange>, EntryErro
 impl EntryHead {
     const SIZE: usize = 40;
 
-    /// Reads the head, `None` if there are not enough bytes.
+    /// Decodes the header, or returns `None` if it is truncated.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (proposer, rest) = bytes.split_first_chunk::<8>()?;
         let (proposal, rest) = rest.split_first_chunk::<8>()?;
@@ -422,7 +420,7 @@ impl EntryHead {
     }
 }
 
-/// The bytes of an entry for log, wire and apply.
+/// Encodes an entry from borrowed commands.
 pub fn encode_entry(head: EntryHead, commands: &Vec<Command>) -> Result<Bytes, EntryError> {
     let payloads = commands.iter().map(|command| {
         if let Command::Message(message) = command { message.payload.len() } else { 0 }
@@ -440,12 +438,12 @@ pub fn encode_entry(head: EntryHead, commands: &Vec<Command>) -> Result<Bytes, E
 }
 
 impl Entry {
-    /// The bytes for log, wire and apply.
+    /// Encodes the entry for the log, replication and apply.
     pub fn encode(&self) -> Result<Bytes, EntryError> {
         encode_entry(self.head, &self.commands)
     }
 
-    /// Reads an entry. The bytes come from a disk or a peer: they are validated.
+    /// Validates and decodes an entry from disk or a peer.
     pub fn decode(bytes: &[u8]) -> Result<Self, EntryError> {
         let head =
             EntryHead::decode(bytes).ok_or_else(|| EntryError("shorter than its head".into()))?;
@@ -479,7 +477,7 @@ mod tests {
         assert!(Entry::decode(b"no entry").is_err());
     }
 
-    /// An entry with each command of the first release, as that release has written it.
+    /// The fixture was written by the first release and contains each of its commands.
     #[test]
     fn entries_of_the_first_release_are_read_and_written_alike() {
         let hex = include_str!("../tests/fixtures/entry_1.hex").trim();

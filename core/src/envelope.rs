@@ -1,12 +1,14 @@
-//! What one shard tells another, on the same node or across a link ([`crate::link`] has the bytes).
+//! Messages between shards, within a node or over a link ([`crate::link`] has the encoding).
 //!
-//! Three ways of telling, each with its own remedy against loss:
+//! Three kinds are retransmitted after a loss:
 //!
-//! - A **send** is kept by the session's shard until [`Envelope::Sent`] and sent again, in order.
-//! - A **request** (of the API, a log-in, a question) is kept by whoever made it until [`Envelope::Response`].
-//! - A **parcel** (delivery, push, kick) is kept until [`Envelope::Delivered`], in order.
+//! - A **send** is retained by the session's shard until [`Envelope::Sent`], and resent in order.
+//! - A **request** (API, login or remote lookup) is retained by the requester until
+//!   [`Envelope::Response`].
+//! - A **delivery batch** (delivery, push, kick) is retained until [`Envelope::Delivered`], and
+//!   resent in order.
 //!
-//! Everything else heals by itself: it is told again when a link comes up or a leader changes.
+//! All other state is resent when a link comes up or a leader changes.
 
 mod parcel;
 mod recipients;
@@ -31,22 +33,22 @@ pub use self::{
     send::{Changed, Epoch, Origin, SendOutcome, SendTask},
 };
 
-/// A session as its own shard announces it to its user's home.
+/// A session, as announced by its shard to the user's presence owner.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Announced {
     #[rkyv(with = AsText)]
     pub uid: Name,
     pub conn: ConnId,
     pub device_flag: u8,
-    /// The level of the device.
+    /// The device level.
     pub level: u8,
     #[rkyv(with = AsText)]
     pub device_id: Name,
-    /// How long ago it connected, in ms: of two that exclude each other the younger stays.
+    /// Time since it connected. Of two conflicting sessions, the newer one survives.
     pub age_ms: i64,
 }
 
-/// SENDs that a shard has let through ([`Envelope::Spent`]).
+/// SENDs that a shard has charged to the rate limits ([`Envelope::RateUsage`]).
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Spent {
     #[rkyv(with = AsText)]
@@ -55,155 +57,151 @@ pub struct Spent {
     pub count: u32,
 }
 
-/// Between shards.
+/// A message between shards.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Envelope {
-    /// To the slot of the message's channel.
+    /// To the leader of the channel's Raft group.
     Send {
         #[rkyv(with = Shared)]
         task: Arc<SendTask>,
-        /// Which time it is sent.
         epoch: Epoch,
-        /// The number of the send before it in this epoch; its own: it is the first.
+        /// The number of the previous send in this epoch, or its own number if it is the first.
         after: u64,
     },
-    /// Back to the shard that keeps the send.
+    /// The result of a send, to the originating shard.
     Sent {
         slot: SlotId,
-        /// The send.
+        /// [`SendTask::number`].
         number: u64,
-        /// Which time it was sent.
+        /// The epoch in which it was sent.
         epoch: Epoch,
-        /// What became of it.
         outcome: SendOutcome,
     },
-    /// To a slot's leader, or a certain shard.
+    /// To a Raft group's leader or a specific shard.
     Request {
-        /// Who asks.
         from: ShardAddr,
-        /// Names the request there. Begins anywhere.
+        /// Identifies the request on the requesting shard. Starts at an arbitrary value.
         id: u64,
         #[rkyv(with = Shared)]
         request: Arc<ShardRequest>,
     },
-    /// Back.
+    /// To the requesting shard.
     Response {
-        /// Names the request.
+        /// The request's ID.
         id: u64,
         response: Box<ShardResponse>,
     },
-    /// To the uid's home: the session is over.
+    /// To the presence owner: the session has closed.
     Left {
         session: SessionAddr,
         #[rkyv(with = AsText)]
         uid: Name,
     },
-    /// To be taken in order.
+    /// Must be processed in order.
     Parcel {
-        /// `None`: nobody wants to hear what became of it.
+        /// `None` if no acknowledgement is needed.
         receipt: Option<Receipt>,
         content: Content,
     },
-    /// Back to whoever keeps the parcels: these have reached their sessions. Not only the first
-    /// ones: what waits may wait for word of a push that came after it.
+    /// To the sender of delivery batches: these have reached their sessions. The acknowledgement is
+    /// selective, because a pending batch may depend on the acknowledgement of a later push.
     Delivered {
-        /// Who took them.
+        /// The receiving shard.
         by: ShardAddr,
-        /// Everything up to this one.
+        /// The cumulative acknowledgement.
         number: u64,
-        /// Others that came later.
+        /// Later batches that are also complete.
         later: Vec<u64>,
     },
-    /// Back to whoever keeps the parcel: its uids of these slots have their home elsewhere. Later
-    /// ones of the same epoch come back too.
+    /// To the sender of a delivery batch: the receiver is not the presence owner for these Raft
+    /// groups. Later batches of the same epoch are rejected too.
     NotHome {
-        /// Whose home it is not.
+        /// The rejecting shard.
         by: ShardAddr,
-        /// Which time it was sent.
+        /// The epoch in which the batch was sent.
         epoch: Epoch,
-        /// The parcel.
+        /// The batch number.
         number: u64,
-        /// The slots; those of a base channel too.
+        /// May include the Raft group of a base channel.
         slots: Vec<SlotId>,
     },
-    /// To the target slot: take over an outbox row.
+    /// To the target Raft group: apply an outbox row.
     Outbox {
         source: SlotId,
         target: SlotId,
-        /// The row.
+        /// The row's index.
         index: u64,
-        /// What to do.
         changes: Vec<ConversationChange>,
     },
-    /// Back to the source slot: the target has committed everything up to `index`.
+    /// To the source Raft group: the target has committed all rows up to `index`.
     OutboxTaken {
         source: SlotId,
         target: SlotId,
-        /// The row.
         index: u64,
     },
-    /// Who leads a slot, as the sender has it. Higher terms win.
+    /// The sender's view of a Raft group's leader. Higher terms win.
     Leader {
         slot: SlotId,
-        /// The leader's node; `None`: nobody is known.
+        /// `None` if unknown.
         leader: Option<NodeId>,
         term: u64,
     },
-    /// What this shard sent here before may be lost: ask again, send again.
+    /// Earlier envelopes from this shard may have been lost, so retry pending requests and sends.
     Resumed {
-        /// Who says so.
         from: ShardAddr,
     },
-    /// To a slot's leader: the sessions that a shard has of it, in one or more pieces. Together
-    /// they replace what the home knew of that shard.
+    /// To a Raft group's leader: a shard's sessions in that group, in one or more chunks. Together
+    /// they replace the presence owner's records for that shard.
     Announce {
-        /// Whose sessions.
+        /// The shard that has the sessions.
         from: ShardAddr,
-        /// The slot of their uids.
+        /// The Raft group of their uids.
         slot: SlotId,
-        /// The term of the leader to whom it is told.
+        /// The term of the addressed leader.
         term: u64,
         first: bool,
         last: bool,
         sessions: Vec<Announced>,
     },
-    /// To the nodes that a home reaches: pushes went by at sessions that it does not reach. Whoever
-    /// reaches them tells their node (G8), also when the home is gone. Not for a node of the first
-    /// release ([`crate::link::reads`]).
+    /// From a presence owner to all reachable nodes: unreachable sessions missed pushes. Any node
+    /// that reaches their node notifies it (G8), even after the owner fails. Not sent to
+    /// first-release nodes ([`crate::link::advertised_level`]).
     Missed {
-        /// Whose sessions.
+        /// The shard that has the sessions.
         at: ShardAddr,
         /// The incarnation of that node.
         incarnation: u64,
         conns: Vec<ConnId>,
-        /// Of the users of these slots.
+        /// Also covers the sessions of all users in these Raft groups.
         slots: Vec<SlotId>,
     },
-    /// To a node that runs anew and may lead the slot: a message of before of which its leader has not said
-    /// that it is delivered (G8). Only for nodes that read it.
+    /// To a restarted node that may become the leader: an earlier message that was not reported
+    /// delivered (G8). Sent only to nodes that support it.
     Undelivered {
         slot: SlotId,
-        /// Of its entry.
+        /// The index of its entry.
         index: u64,
         /// How long ago it was stored.
         age_ms: i64,
         #[rkyv(with = Shared)]
         message: SharedMessage,
-        /// `None`: the members that its channel has.
+        /// `None` means the channel's current members.
         recipients: Option<Vec<Part>>,
     },
-    /// To the other shards of the same node, if sends of users or addresses are bounded.
+    /// To the other shards of this node, if per-user or per-address rate limits are enabled.
     Spent(Vec<Spent>),
-    /// As [`Self::Send`], of a message that a hook has changed. Only for nodes that read it.
+    /// Like [`Self::Send`], for a message rewritten by a hook. Sent only to nodes that support it.
     SendChanged {
         #[rkyv(with = Shared)]
         task: Arc<SendTask>,
         changed: Box<Changed>,
     },
-    /// Back to the sender of parcels: those up to `number` have been received and no longer occupy its window.
+    /// To the sender of delivery batches: those up to `number` have been received and no longer
+    /// occupy its window.
     Credit { by: ShardAddr, number: u64 },
     /// In place of [`Self::Undelivered`] for the entries `first..=last`, whose messages were too large to send.
     UndeliveredOmitted { slot: SlotId, first: u64, last: u64 },
-    /// Back to the sender of a parcel: it waits for an unreachable node, and should not hold its channel's window.
+    /// To the sender of a delivery batch: it is waiting for an unreachable node and should not hold
+    /// its channel's window.
     Stalled { by: ShardAddr, number: u64 },
 }

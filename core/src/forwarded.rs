@@ -1,18 +1,19 @@
-//! For whom a gateway speaks: by its PROXY header, or by what it adds to HTTP requests
+//! Client addresses reported by reverse proxies in a PROXY header or HTTP headers
 //! (docs/protocol.md#client-addresses).
 
 use std::net::{IpAddr, SocketAddr};
 
 use crate::networks::Networks;
 
-/// Gateways of a chain that are looked at. Whoever stands before them is not known.
+/// The number of proxy hops examined. Earlier hops are ignored.
 const HOP_COUNT_MAX: usize = 32;
 
-/// What came with a connection or request about its client. Only a gateway's word is believed, and of that only what
-/// the client can't have said itself.
+/// The forwarding headers of a connection or request. Only values that come from a trusted proxy
+/// and that the client cannot have forged are used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Forwarded {
-    /// `X-Forwarded-For`, from its end: each gateway adds whom it heard. `None`: that is no address.
+    /// `X-Forwarded-For` in reverse order; each proxy appends its peer. `None` marks an invalid
+    /// address.
     hops: Vec<Option<IpAddr>>,
     /// `X-Real-IP`, or the address of a PROXY header.
     real: Option<IpAddr>,
@@ -20,14 +21,15 @@ pub struct Forwarded {
 }
 
 impl From<SocketAddr> for Forwarded {
-    /// Of a PROXY header.
+    /// From a PROXY header.
     fn from(client: SocketAddr) -> Self {
         Self { hops: Vec::new(), real: Some(client.ip()), port: client.port() }
     }
 }
 
 impl Forwarded {
-    /// Of HTTP headers. `chain`: all lines of `X-Forwarded-For`; `real`: `X-Real-IP`; `port`: `X-Real-Port`.
+    /// Parses HTTP headers. `chain`: all lines of `X-Forwarded-For`; `real`: `X-Real-IP`; `port`:
+    /// `X-Real-Port`.
     pub fn by_headers<'a>(
         chain: impl DoubleEndedIterator<Item = &'a [u8]>,
         real: Option<&[u8]>,
@@ -42,22 +44,23 @@ impl Forwarded {
         }
     }
 
-    /// Whether nothing was said.
+    /// Whether no address was forwarded.
     pub fn is_empty(&self) -> bool {
         self.hops.is_empty() && self.real.is_none()
     }
 
-    /// The client's address, if these gateways can be believed about it; port 0 if none was told.
+    /// Resolves the client's address, given the trusted proxies. The port is 0 if none was
+    /// forwarded.
     ///
-    /// A gateway that sets one of the headers may pass the other one on as the client wrote it. So where they name
-    /// two clients nobody is believed.
+    /// A proxy that sets one header may pass the other through from the client, so if they name
+    /// different clients, neither is trusted.
     #[must_use]
     pub fn client(&self, trusted: &Networks) -> Option<SocketAddr> {
         let chained = self.chained(trusted);
         let ip = match (chained, self.real) {
             (Some(chained), Some(real)) if chained != real && !self.has_last(real) => {
                 match (trusted.contains(chained), trusted.contains(real)) {
-                    // One of them is another gateway.
+                    // One of them is another proxy.
                     (true, false) => real,
                     (false, true) => chained,
                     (true, true) | (false, false) => return None,
@@ -68,7 +71,7 @@ impl Forwarded {
         Some(SocketAddr::new(ip, self.port))
     }
 
-    /// From the end of the chain, the first that is no gateway of ours; else the one that is farthest away.
+    /// The nearest hop that is not a trusted proxy, or else the farthest hop.
     fn chained(&self, trusted: &Networks) -> Option<IpAddr> {
         let mut farthest = None;
         for hop in self.hops.iter().map_while(|hop| *hop) {
@@ -80,13 +83,13 @@ impl Forwarded {
         farthest
     }
 
-    /// Whether both headers tell of the same neighbour of the gateway.
+    /// Whether both headers agree on the proxy's immediate peer.
     fn has_last(&self, real: IpAddr) -> bool {
         self.hops.first() == Some(&Some(real))
     }
 }
 
-/// Some gateways write the port, too.
+/// Some proxies include the port.
 fn ip_of(text: &[u8]) -> Option<IpAddr> {
     let text = str::from_utf8(text).ok()?.trim();
     let ip: Option<IpAddr> = text.parse().ok();
@@ -117,19 +120,19 @@ mod tests {
         assert_eq!(client(&["8.8.8.8, 10.0.0.9"], "", "10.0.0.1"), "10.0.0.9");
         assert_eq!(client(&["me"], "", ""), "");
         assert_eq!(client(&[], "", ""), "");
-        // A load balancer in front of a gateway that sets the one header and passes the other one on.
+        // A load balancer in front of a proxy that sets one header and passes the other through.
         assert_eq!(client(&["203.0.113.7"], "10.0.0.1", ""), "203.0.113.7");
         assert_eq!(client(&["203.0.113.7, 10.0.0.1"], "10.0.0.1", ""), "203.0.113.7");
     }
 
     #[test]
     fn what_the_client_wrote_itself_is_not_believed() {
-        // HAProxy adds a line of its own.
+        // HAProxy adds a separate header line.
         assert_eq!(client(&["8.8.8.8", "203.0.113.7"], "", ""), "203.0.113.7");
         assert_eq!(client(&["8.8.8.8, 203.0.113.7:99"], "", ""), "203.0.113.7");
-        // Before what can't be read there may be anything.
+        // Hops before an invalid one cannot be trusted.
         assert_eq!(client(&["8.8.8.8, unknown, 10.0.0.1"], "", ""), "10.0.0.1");
-        // The gateway sets one header, the client the other one.
+        // The proxy sets one header and the client the other.
         assert_eq!(client(&["8.8.8.8"], "203.0.113.7", ""), "");
         assert_eq!(client(&["10.9.9.9"], "203.0.113.7", ""), "203.0.113.7");
         assert_eq!(client(&["10.1.2.3, 10.0.0.1"], "10.9.9.9", ""), "");

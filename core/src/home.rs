@@ -1,5 +1,5 @@
-//! Which shard is to serve a TCP connection: the one that has its user's slot on this node, and so is the user's home
-//! while this node leads that (decision 0005).
+//! Shard affinity: a TCP connection moves to the shard that hosts its user's Raft group. That shard
+//! is the presence owner while this node leads the group (decision 0005).
 
 use std::task::Poll;
 
@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// How the users of a node are spread over its shards.
+/// Maps users to the shards of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Spread {
     slot_count: u16,
@@ -20,14 +20,16 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// `None`: connections stay where they are accepted. There is one shard, or one would get over a quarter more than its share.
+    /// Returns `None`, which disables affinity, if there is one shard or a shard would exceed its
+    /// fair share by over 25%.
     pub fn new(slot_count: u16, shard_count: u16) -> Option<Self> {
         let (slots, shards) = (u64::from(slot_count), u64::from(shard_count));
         let is_even = shards > 1 && 4 * slots.div_ceil(shards) * shards <= 5 * slots;
         is_even.then_some(Self { slot_count, shard_count })
     }
 
-    /// By the first bytes of a connection. Pending: their first packet is not whole; `None`: it is no CONNECT.
+    /// Picks the shard from a connection's first bytes. Pending if the first packet is incomplete,
+    /// and `None` if it is not a CONNECT.
     pub fn home_of(self, first_bytes: &mut [u8]) -> Poll<Option<ShardId>> {
         let mut inbound = Inbound::new(Transport::Tcp, true);
         let mut feed = inbound.feed(first_bytes);

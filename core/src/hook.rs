@@ -1,4 +1,4 @@
-//! Hooks: somebody outside judges what clients send, before it goes to its channel (docs/hooks.md).
+//! Hooks: external moderation of client sends before they reach their channel (docs/hooks.md).
 
 use bytes::Bytes;
 
@@ -7,10 +7,10 @@ use crate::{
     message::SharedMessage,
 };
 
-/// A client's SEND that waits for a verdict ([`crate::effect::Effect::Judge`]).
+/// A client's SEND awaiting a verdict ([`crate::effect::Effect::Moderate`]).
 #[derive(Clone, Debug)]
 pub struct Candidate {
-    /// Names it in the shard that waits.
+    /// Identifies the request within its shard.
     pub number: u64,
     /// As the client sent it: no seq, no timestamp.
     pub message: SharedMessage,
@@ -27,16 +27,16 @@ pub struct SenderSession {
     pub device_level: u8,
 }
 
-/// What becomes of a SEND.
+/// A hook's decision about a SEND.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It goes on as it is.
+    /// Accept it unchanged.
     Pass,
-    /// It goes on with this content.
+    /// Accept it with this payload.
     Change(Bytes),
-    /// Its sender hears this reason code.
+    /// Reject it with this reason code.
     Refuse(u8),
-    /// Nobody could judge it: [`crate::settings::Settings::hook_open`] says what becomes of it.
+    /// The hook failed; [`crate::settings::Settings::hook_fail_open`] decides.
     Unknown,
 }
 
@@ -45,7 +45,7 @@ pub enum Verdict {
 pub struct Kinds([u64; 4]);
 
 impl Kinds {
-    /// Every type there can be.
+    /// All channel types.
     pub const ALL: Self = Self([u64::MAX; 4]);
 
     pub fn contains(&self, kind: u8) -> bool {

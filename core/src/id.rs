@@ -1,4 +1,4 @@
-//! Ids and positions: one newtype each, so that none is taken for another.
+//! Newtypes for IDs and log positions.
 
 use std::{fmt, ops::Deref, sync::Arc};
 
@@ -7,13 +7,14 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::entry::AsText;
 
-/// Message ids count milliseconds from here, in Unix ms.
+/// The origin of message ID timestamps, in Unix ms.
 pub const MESSAGE_EPOCH_MS: i64 = 1_288_834_974_657;
 
-/// A uid, channel id or client number. Cheap to clone and to send to another shard.
+/// A uid, channel ID or `client_msg_no`. Cheap to clone and to send to another shard.
 pub type Name = Arc<str>;
 
-/// A name that is mostly empty, as a topic is. Then it takes no allocation, and no count of references that cores share.
+/// A name that is usually empty, such as a topic. The empty value needs no allocation or shared
+/// reference count.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct OptionalName(Option<Name>);
 
@@ -43,21 +44,21 @@ impl fmt::Debug for OptionalName {
     }
 }
 
-/// About how many bytes a list of names takes.
+/// The approximate size of a list of names in bytes.
 pub(crate) fn names_size(names: &[Name]) -> usize {
     names.iter().map(|name| 32 + name.len()).sum()
 }
 
 /// The uid of messages without a sender (docs/protocol.md#reserved-ids). Never a client, never a recipient.
 pub const SYSTEM_UID: &str = "____system";
-/// The device id of API sends (docs/protocol.md#reserved-ids). Refused from clients.
+/// The device ID of API sends (docs/protocol.md#reserved-ids). Clients may not use it.
 pub(crate) const SYSTEM_DEVICE: &str = "____device";
-/// What the id of a command channel ends with (docs/protocol.md#channel-ids).
+/// The ID suffix of command channels (docs/protocol.md#channel-ids).
 pub const COMMAND_SUFFIX: &str = "____cmd";
-/// The id of the channel for commands that are pushed and not stored (docs/protocol.md#channel-ids).
+/// The channel for command messages that are pushed but not stored (docs/protocol.md#channel-ids).
 pub const ONLINE_COMMAND_CHANNEL: &str = "systemcmdonline";
 
-/// FNV-1a with 64 bits.
+/// 64-bit FNV-1a.
 #[must_use]
 pub fn fnv1a_64(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
@@ -65,70 +66,71 @@ pub fn fnv1a_64(bytes: &[u8]) -> u64 {
     })
 }
 
-/// A hash bucket of ids: the unit of placement, and a Raft group.
+/// Identifies a Raft group, the unit of replication and placement.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize,
 )]
 pub struct SlotId(pub u16);
 
 impl SlotId {
-    /// The slot of a channel id or uid: CRC-32 (IEEE) of its UTF-8 bytes modulo the slot count.
+    /// The Raft group of a channel ID or uid: CRC-32 (IEEE) of its UTF-8 bytes modulo the group
+    /// count.
     pub fn of(id: &str, slot_count: u16) -> Self {
         let slot = crc32fast::hash(id.as_bytes()) % u32::from(slot_count.max(1));
         Self(u16::try_from(slot).unwrap_or(0))
     }
 }
 
-/// The slots of a cluster, and the numbers by which its API knows them. Where there are more numbers than slots, several
-/// stand for one.
+/// Maps slots, the hash buckets that the API shows, to Raft groups. Several slots may share a
+/// group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slots {
     pub count: u16,
-    /// A multiple of `count`.
+    /// A multiple of `group_count`.
     pub number_count: u16,
 }
 
 impl Slots {
-    /// A slot for each number.
+    /// One Raft group per slot.
     pub fn single(count: u16) -> Self {
         Self { count, number_count: count }
     }
 
-    /// At least so many slots as are wanted, if there are numbers enough; all stand for as many numbers.
+    /// Divides the slots evenly among at least `groups_min` Raft groups, or one group per slot if
+    /// there are too few slots.
     pub fn shared(number_count: u16, wanted: u16) -> Self {
         let divides = |count: &u16| number_count.is_multiple_of(*count);
         let count = (wanted.max(1)..number_count).find(divides).unwrap_or(number_count);
         Self { count, number_count }
     }
 
-    /// The slot of a channel id or uid.
+    /// The Raft group of a channel ID or uid.
     pub fn of(self, id: &str) -> SlotId {
         SlotId::of(id, self.count)
     }
 
-    /// The number of a channel id or uid.
+    /// The slot of a channel ID or uid.
     pub fn number_of(self, id: &str) -> u16 {
         SlotId::of(id, self.number_count).0
     }
 
-    /// The slot that a number stands for; `None`: there is no such number.
+    /// The Raft group of a slot, or `None` if the slot is out of range.
     pub fn numbered(self, number: u16) -> Option<SlotId> {
         (number < self.number_count).then(|| SlotId(number % self.count.max(1)))
     }
 
-    /// The numbers that stand for a slot.
+    /// The slots of a Raft group.
     pub fn numbers(self, slot: SlotId) -> impl Iterator<Item = u16> {
         (slot.0..self.number_count).step_by(self.count.max(1).into())
     }
 
-    /// A slot by its numbers, for people.
+    /// Describes a Raft group to operators by listing its slots.
     pub fn name(self, slot: SlotId) -> String {
         let numbers: Vec<String> = self.numbers(slot).map(|number| number.to_string()).collect();
         let word = if numbers.len() == 1 { "slot" } else { "slots" };
         format!("{word} {}", numbers.join(", "))
     }
 
-    /// How many numbers stand for each slot.
     pub fn share(self) -> u16 {
         self.number_count / self.count.max(1)
     }
@@ -147,8 +149,8 @@ impl fmt::Display for SlotId {
 pub struct ShardId(pub u16);
 
 impl ShardId {
-    /// The shard that holds `slot` on a node of `shard_count` shards. Group 0 is
-    /// always held by the first.
+    /// The shard that hosts a Raft group on a node with `shard_count` shards. Shard 0 hosts the
+    /// metadata group.
     pub fn of(slot: SlotId, shard_count: u16) -> Self {
         if slot == crate::shard::CLUSTER_SLOT {
             return Self(0);
@@ -157,23 +159,22 @@ impl ShardId {
     }
 }
 
-/// A server process, 1..=1023: its ten bits stand in every message id.
+/// A node ID in 1..=1023. Every message ID contains its ten bits.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize,
 )]
 pub struct NodeId(pub u64);
 
-/// A shard of the cluster.
+/// The cluster-wide address of a shard.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize,
 )]
 pub struct ShardAddr {
     pub node: NodeId,
-    /// Which of that node's shards.
     pub shard: ShardId,
 }
 
-/// A session of the cluster: connection ids are unique on one node only.
+/// The cluster-wide address of a session. Connection IDs are unique only within a node.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize,
 )]
@@ -190,9 +191,9 @@ impl SessionAddr {
     }
 }
 
-/// A client connection of this node: the shard (10 bits), its place in the shard's table
-/// (22 bits) and a generation (20 bits), so that a late event never meets a successor in the same
-/// place. Positive and below 2^53, hence safe in JSON.
+/// A client connection on this node: the shard (10 bits), the index in the shard's table (22 bits)
+/// and a generation (20 bits) that keeps stale events from reaching a reused index. Positive and
+/// below 2^53, hence safe in JSON.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize,
 )]
@@ -203,7 +204,7 @@ impl ConnId {
     const SHARD_BITS: u32 = 10;
     const GENERATION_MASK: u64 = (1 << 20) - 1;
 
-    /// Puts the parts together. `generation` is cut to its low 20 bits.
+    /// Packs the fields. `generation` is truncated to 20 bits.
     pub fn new(shard: ShardId, place: u32, generation: u32) -> Self {
         let place = u64::from(place) & ((1 << Self::PLACE_BITS) - 1);
         let shard = u64::from(shard.0) & ((1 << Self::SHARD_BITS) - 1);
@@ -218,7 +219,7 @@ impl ConnId {
         ShardId((self.0 & ((1 << Self::SHARD_BITS) - 1)) as u16)
     }
 
-    /// The place in that shard's table.
+    /// The index in that shard's connection table.
     pub fn place(self) -> usize {
         ((self.0 >> Self::SHARD_BITS) & ((1 << Self::PLACE_BITS) - 1)) as usize
     }
@@ -230,21 +231,21 @@ impl fmt::Display for ConnId {
     }
 }
 
-/// The position of an entry in a slot's Raft log.
+/// The position of an entry in a Raft log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct LogId {
     /// The term of the leader that proposed it.
     pub term: u64,
-    /// That leader's node id.
+    /// That leader's node ID.
     pub node: u64,
     /// The index, from 0.
     pub index: u64,
 }
 
-/// A channel by its *stored* id and type (docs/protocol.md#channel-ids).
+/// A channel's *stored* ID and type (docs/protocol.md#channel-ids).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct ChannelId {
-    /// The stored id; for a person channel both uids joined by `@`.
+    /// The stored ID; for a person channel, both uids joined by `@`.
     #[rkyv(with = AsText)]
     pub id: Name,
     /// The channel type, 0..=255 (docs/protocol.md#channel-types).
@@ -252,12 +253,12 @@ pub struct ChannelId {
 }
 
 impl ChannelId {
-    /// A channel by its stored id.
+    /// `id` must be the stored ID.
     pub fn new(id: impl Into<Name>, kind: u8) -> Self {
         Self { id: id.into(), kind }
     }
 
-    /// The slot that holds the channel.
+    /// The Raft group that owns the channel.
     pub fn slot(&self, slot_count: u16) -> SlotId {
         SlotId::of(&self.id, slot_count)
     }
@@ -269,7 +270,8 @@ impl ChannelId {
     }
 }
 
-/// Finds a [`ChannelId`] in a map without making one: the same fields in the same order have the same hash.
+/// A borrowed map key for [`ChannelId`]. It needs the same fields in the same order to hash
+/// equally.
 #[derive(Hash)]
 pub(crate) struct ChannelRef<'a> {
     pub(crate) id: &'a str,
@@ -282,8 +284,8 @@ impl Equivalent<ChannelId> for ChannelRef<'_> {
     }
 }
 
-/// The stored id of the person channel of two uids: the one with the larger CRC-32 first. When
-/// both hashes are equal the larger string is first (v2 gives two ids then).
+/// The stored ID of two users' person channel. The uid with the larger CRC-32 comes first. On a
+/// collision the larger string does (v2 produces two IDs in that case).
 pub fn person_channel(a: &str, b: &str) -> String {
     let (ha, hb) = (crc32fast::hash(a.as_bytes()), crc32fast::hash(b.as_bytes()));
     if (ha, a) > (hb, b) { [a, "@", b].concat() } else { [b, "@", a].concat() }
@@ -294,7 +296,7 @@ pub(crate) fn command_channel(base: &ChannelId) -> ChannelId {
     ChannelId::new(format!("{}{COMMAND_SUFFIX}", base.id), base.kind)
 }
 
-/// The other end of a person channel as `sender` sees it; oneself in a note to oneself.
+/// The other user in a person channel, or `sender` in a note to self.
 pub(crate) fn person_peer<'a>(stored: &'a str, sender: &str) -> &'a str {
     if let Some(peer) = stored.strip_prefix(sender).and_then(|rest| rest.strip_prefix('@')) {
         return peer;
@@ -305,7 +307,7 @@ pub(crate) fn person_peer<'a>(stored: &'a str, sender: &str) -> &'a str {
     stored.split('@').next_back().unwrap_or(stored)
 }
 
-/// The uids that a person or agent channel is named after, each once.
+/// The distinct uids in the ID of a person or agent channel.
 pub(crate) fn pair_of(stored: &str) -> Vec<Name> {
     let mut uids: Vec<Name> = Vec::with_capacity(2);
     for part in stored.split('@') {
@@ -317,7 +319,7 @@ pub(crate) fn pair_of(stored: &str) -> Vec<Name> {
     uids
 }
 
-/// Whether an id holds a character that joins ids (`@`, `#`, `&`; docs/http-api.md#ids).
+/// Whether an ID contains a reserved separator (`@`, `#`, `&`; docs/http-api.md#ids).
 pub fn has_special_char(id: &str) -> bool {
     id.contains(['@', '#', '&'])
 }

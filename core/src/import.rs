@@ -1,5 +1,5 @@
-//! What an import from another server writes: rows as they were there, with nothing that follows
-//! from them here. No push, no notice, no conversation comes of an import.
+//! Rows imported verbatim from another server. An import triggers no pushes, webhook events or
+//! conversation updates.
 
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -10,42 +10,42 @@ use crate::{
     id::{ChannelId, Name},
 };
 
-/// One piece of an import: rows of one channel or of one user. Doing it again changes nothing.
+/// An idempotent import batch with the rows of one channel or user.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Import {
-    /// Messages of a channel, ascending. Taken are those that come right after the channel's last;
-    /// others are passed over: what is there stays, and after a gap nothing fits.
+    /// A channel's messages in ascending order. Only those that continue the channel's seq are
+    /// stored; existing messages and messages after a gap are skipped.
     Messages { channel: ChannelId, messages: Vec<ImportedMessage> },
-    /// Conversations of a user, each as it is to stand.
+    /// Overwrites conversations of a user.
     Conversations {
         #[rkyv(with = AsText)]
         uid: Name,
         rows: Vec<ImportedConversation>,
     },
-    /// Uids join a list; conversations do not follow.
+    /// Adds uids to a list without updating conversations.
     List {
         channel: ChannelId,
         list: List,
-        /// Whom. Never blank.
+        /// Never blank.
         #[rkyv(with = AsTexts)]
         uids: Vec<Name>,
     },
-    /// A device of a user, as it is to stand.
+    /// Overwrites a user's device.
     Device {
         #[rkyv(with = AsText)]
         uid: Name,
         device_flag: u8,
         /// 0 slave, 1 master.
         device_level: u8,
-        /// The token; empty: nobody can log in with it.
+        /// An empty token disables login.
         token: String,
     },
 }
 
-/// A message that has its place already.
+/// A message that already has a seq.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ImportedMessage {
-    /// Its place in the channel, from 1.
+    /// Starts at 1.
     pub seq: u64,
     /// 63-bit snowflake.
     pub id: i64,
@@ -77,14 +77,14 @@ pub struct ImportedConversation {
     pub read_to: u64,
     /// Everything up to this seq is hidden from sync.
     pub deleted_to: u64,
-    /// Unix ms when the row was made.
+    /// Creation time in Unix ms.
     pub created_ms: i64,
-    /// Unix ms when it was changed last: the order of sync.
+    /// Last update in Unix ms, which determines the sync order.
     pub updated_ms: i64,
 }
 
 impl Import {
-    /// The id whose slot it belongs to: a channel's or a user's.
+    /// The channel ID or uid that selects the Raft group.
     pub fn id(&self) -> &Name {
         match self {
             Self::Messages { channel, .. } | Self::List { channel, .. } => &channel.id,
@@ -92,7 +92,7 @@ impl Import {
         }
     }
 
-    /// About how many bytes it takes in an entry.
+    /// The approximate encoded size in bytes.
     pub fn size(&self) -> usize {
         let message = |m: &ImportedMessage| {
             128 + m.payload.len() + m.from.len() + m.client_msg_no.len() + m.topic.len()

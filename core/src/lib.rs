@@ -1,9 +1,9 @@
-//! The pure rules of Jindou.
+//! Jindou's deterministic, sans-I/O core.
 //!
-//! This crate owns what the node *decides*: the wire formats, sessions, channels, presence,
-//! delivery, conversations, and [`effect`] — the seam at which decisions leave as data. It will
-//! never know a socket, a file, a clock, a thread or dice: time and seeds are passed in, effects
-//! are handed out (see `clippy.toml` beside this crate's manifest for how that is enforced).
+//! This crate holds the messaging logic: wire formats, sessions, channels, presence, delivery and
+//! conversations. It uses no sockets, files, clocks, threads or system randomness (enforced by this
+//! crate's `clippy.toml`). Time and seeds are passed in, and I/O is returned as data; see
+//! [`effect`].
 //!
 //! ```text
 //!   events ──► Shard::step(now, inbox, outbox) ──► effects

@@ -1,14 +1,15 @@
-//! Envelopes as bytes, for the links between nodes.
+//! Envelope encoding and capability negotiation for links between nodes.
 //!
 //! ```text
 //!  batch  = record*
 //!  record = version (1 byte) | size (4 bytes, little-endian) | archive (size bytes)
 //! ```
-//! An archive is the rkyv form of one [`Envelope`]. Whatever comes from a peer is validated before
-//! anything is made of it; a batch with one bad record is refused whole.
+//! An archive is the rkyv form of one [`Envelope`]. Peer input is validated before use, and one
+//! invalid record rejects the whole batch.
 //!
-//! [`Envelope`] only grows, at its end. A shard greets each shard of a node that comes up and says up
-//! to where it reads; nobody gets what it has not said to read.
+//! Variants are only ever appended to [`Envelope`]. When a node comes up, each shard advertises its
+//! capability level to that node's shards in a greeting. A peer is never sent an envelope above its
+//! level.
 
 use bytes::Bytes;
 use rkyv::{
@@ -24,48 +25,45 @@ use crate::{
     stream::StreamRefusal,
 };
 
-/// The version of the records that are written, and the only one that is read.
+/// The only supported record version.
 pub const VERSION: u8 = 1;
 
-/// What is read beyond the envelopes of the first release. 1: [`Envelope::Missed`]; 2:
-/// [`Envelope::Undelivered`]; 3: [`ShardRequest::JwtLogin`], [`Envelope::SendChanged`]; 4: flow control;
-/// 5: atomic updates.
+/// This release's capability level; the first release has 0. 1: [`Envelope::Missed`]; 2:
+/// [`Envelope::Undelivered`]; 3: [`ShardRequest::JwtLogin`], [`Envelope::SendRewritten`]; 4: flow
+/// control; 5: atomic updates.
 pub const READS: u64 = 5;
 /// The level of [`Request::SetFlag`] and [`Request::SwapClusterKeys`].
 const ATOMIC_UPDATES: u64 = 5;
 /// The level of [`Envelope::Credit`], cached member sets and bulk pushes.
 pub(crate) const FLOW_CONTROL: u64 = 4;
-/// From there on messages are read that a hook has changed.
+/// The level of [`Envelope::SendRewritten`].
 pub(crate) const CHANGED: u64 = 3;
-/// The level of what never leaves its node.
+/// The level of envelopes that never leave their node.
 const NODE_LOCAL: u64 = u64::MAX;
-/// Names an answer that nobody waits for.
+/// The response ID of a greeting, which matches no pending request.
 const GREETING: u64 = u64::MAX;
 
-/// The largest archive that is written or read, in bytes. Everything that a node sends fits many
-/// times over: requests are bounded by the API, messages by their frame.
+/// The archive size limit in bytes. Real envelopes are much smaller: the API limits requests, and
+/// the frame size limits messages.
 pub const RECORD_SIZE_MAX: usize = 15 << 20;
 
 const HEAD_SIZE: usize = 5;
 
-/// Why envelopes cannot be written or read.
+/// An envelope encoding or decoding error.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// It does not fit.
     #[error("an envelope of {0} bytes is larger than links take")]
     TooLarge(usize),
-    /// Another version.
     #[error("envelopes of version {0} are unknown here: both nodes must run the same release")]
     Version(u8),
-    /// A record says that it is longer than what came.
+    /// A record's declared size exceeds the remaining input.
     #[error("a record is cut short")]
     Cut,
-    /// Not an envelope.
     #[error("not an envelope: {0}")]
     Malformed(rancor::Error),
 }
 
-/// Says what this release reads. The first one takes it for an answer that comes too late.
+/// Advertises this release's capability level. The first release ignores it as a stale response.
 pub fn greeting() -> Envelope {
     Envelope::Response {
         id: GREETING,
@@ -73,7 +71,7 @@ pub fn greeting() -> Envelope {
     }
 }
 
-/// What the sender of a greeting reads; `None`: it is none.
+/// The capability level in a greeting, or `None` for any other envelope.
 pub fn reads(envelope: &Envelope) -> Option<u64> {
     if let Envelope::Response { id: GREETING, response } = envelope
         && let ShardResponse::Reply(Reply::LastSeq(reads)) = **response
@@ -83,7 +81,7 @@ pub fn reads(envelope: &Envelope) -> Option<u64> {
     None
 }
 
-/// The level ([`READS`]) that a node needs to decode this envelope; 0: the first release can. This match and those
+/// The level ([`CAPABILITY_LEVEL`]) that a node needs to decode this envelope. This match and those
 /// below are exhaustive so that a new variant cannot default to 0.
 pub fn needs(envelope: &Envelope) -> u64 {
     match envelope {
@@ -114,7 +112,8 @@ pub fn needs(envelope: &Envelope) -> u64 {
     }
 }
 
-/// The level that all nodes read once the cluster writes this entry format, even before their greetings arrive.
+/// The level that all nodes support once the cluster writes this entry format, even before their
+/// greetings arrive.
 pub(crate) fn implied_by(format: u8) -> u64 {
     if format >= 3 { 2 } else { 0 }
 }
@@ -286,7 +285,7 @@ fn needed_by_action(action: ConversationAction) -> u64 {
     }
 }
 
-/// The end of a buffer that others have written to.
+/// Appends an archive to a buffer, with positions relative to `start`.
 struct Tail<'a> {
     bytes: &'a mut Vec<u8>,
     start: usize,
@@ -305,10 +304,10 @@ impl Writer<rancor::Error> for Tail<'_> {
     }
 }
 
-/// Adds the record of one envelope; on an error `out` is as before.
+/// Appends one envelope's record.
 ///
 /// # Errors
-/// It is larger than [`RECORD_SIZE_MAX`].
+/// It exceeds [`RECORD_SIZE_MAX`]; `out` is then unchanged.
 pub fn push(out: &mut Vec<u8>, envelope: &Envelope) -> Result<(), LinkError> {
     let before = out.len();
     out.extend_from_slice(&[VERSION, 0, 0, 0, 0]);
@@ -331,20 +330,20 @@ pub fn push(out: &mut Vec<u8>, envelope: &Envelope) -> Result<(), LinkError> {
     }
 }
 
-/// The records of these envelopes, in order.
+/// Encodes a batch.
 ///
 /// # Errors
-/// One is larger than [`RECORD_SIZE_MAX`].
+/// An envelope exceeds [`RECORD_SIZE_MAX`].
 pub fn encode(envelopes: &[Envelope]) -> Result<Vec<u8>, LinkError> {
     let mut out = Vec::new();
     envelopes.iter().try_for_each(|envelope| push(&mut out, envelope))?;
     Ok(out)
 }
 
-/// Reads a batch.
+/// Decodes a batch.
 ///
 /// # Errors
-/// The bytes are not what [`push`] of the same release writes.
+/// The input is not a sequence of records as written by [`push`].
 pub fn decode(bytes: &Bytes) -> Result<Vec<Envelope>, LinkError> {
     let mut envelopes = Vec::new();
     let mut rest: &[u8] = bytes;
@@ -377,8 +376,8 @@ mod tests {
         message::Message,
     };
 
-    /// An archive is as large as the largest variant: releases side by side read each other's while that stays. The sizes
-    /// are those of the first release.
+    /// An archived enum is as large as its largest variant. Mixed-version clusters work only while
+    /// these sizes match the first release.
     #[test]
     fn what_was_added_makes_nothing_larger_that_the_first_release_reads() {
         assert_eq!(size_of::<Archived<Envelope>>(), 167);
@@ -404,7 +403,7 @@ mod tests {
         assert_eq!(needs(&greeting()), 0);
     }
 
-    /// As the first release has it.
+    /// The first release's definition.
     #[derive(Archive, Serialize)]
     enum FirstExcept {
         None,

@@ -1,8 +1,8 @@
-//! The maps of the core: insertion-ordered, with a fixed hasher.
+//! Deterministic maps: insertion-ordered, with a fixed hasher.
 //!
-//! `std`'s `HashMap` is banned here because its iteration order differs from run to run; a replay
-//! from a seed must not. These maps iterate in insertion order (removal swaps the last entry into
-//! the hole), which is a function of the operations alone.
+//! `std`'s `HashMap` is banned in the core because its random iteration order would break replay
+//! from a seed. These maps iterate in insertion order (removal swaps in the last entry), which
+//! depends only on the operations performed.
 
 use std::ops::Deref;
 
@@ -10,17 +10,17 @@ use foldhash::fast::FixedState;
 
 use crate::id::SlotId;
 
-/// A map whose iteration order depends on the operations done to it, never on the process.
+/// A map with deterministic iteration order.
 pub type Map<K, V> = indexmap::IndexMap<K, V, FixedState>;
 
-/// A set with the same property.
+/// A set with deterministic iteration order.
 pub type Set<K> = indexmap::IndexSet<K, FixedState>;
 
-/// A [`Map`] by slot that finds without hashing, for those that each message is looked up in. It reads like any other.
+/// A [`Map`] keyed by Raft group that looks up without hashing, for per-message hot paths.
 #[derive(Debug)]
 pub(crate) struct SlotMap<V> {
     map: Map<SlotId, V>,
-    /// Where each slot stands in the map, by [`Self::number_of`].
+    /// Each group's index in the map, indexed by [`Self::ordinal`].
     places: Vec<Option<u16>>,
 }
 
@@ -39,7 +39,7 @@ impl<V> Deref for SlotMap<V> {
 }
 
 impl<V> SlotMap<V> {
-    /// The slot of the cluster's own state has the highest id, and comes first here.
+    /// The metadata group has the highest ID and wraps to 0.
     fn number_of(slot: SlotId) -> usize {
         slot.0.wrapping_add(1).into()
     }
@@ -70,7 +70,7 @@ impl<V> SlotMap<V> {
         &mut self.map[place]
     }
 
-    /// Gives the slot's place.
+    /// Returns the entry's index.
     pub(crate) fn insert(&mut self, slot: SlotId, value: V) -> usize {
         let (place, _) = self.map.insert_full(slot, value);
         self.set_place(slot, Some(place));

@@ -7,7 +7,7 @@ use foldhash::quality::FixedState;
 
 use crate::id::Name;
 
-/// A uid behind its hash, which is the sort key.
+/// A uid preceded by its hash, which is the sort key.
 type Member = (u64, Name);
 
 /// Memory per member beyond the bytes of its uid.
@@ -25,7 +25,7 @@ struct Buckets {
     size: usize,
 }
 
-/// What turns one set into another. No uid is in both lists.
+/// The changes that turn one set into another. No uid is in both lists.
 #[derive(Debug, Default)]
 pub(crate) struct Difference {
     pub(crate) added: Vec<Name>,
@@ -51,7 +51,7 @@ fn size_of_all(members: &[Member]) -> usize {
     members.iter().map(|(_, uid)| MEMBER_OVERHEAD + uid.len()).sum()
 }
 
-/// Splits sorted members into the ranges of so many buckets.
+/// Splits sorted members into `count` buckets.
 fn split(mut members: &[Member], count: usize) -> impl Iterator<Item = &[Member]> {
     (0..count).map(move |bucket| {
         let end = members.partition_point(|(hash, _)| bucket_of(*hash, count) <= bucket);
@@ -131,7 +131,7 @@ impl MemberSet {
         Self(Arc::new(Buckets { buckets, len, size }))
     }
 
-    /// What turns this set into `other`, which may be older, newer or unrelated.
+    /// The changes that turn this set into `other`, which may be older, newer or unrelated.
     pub(crate) fn difference_to(&self, other: &Self) -> Difference {
         let mut difference = Difference::default();
         if self.0.buckets.len() != other.0.buckets.len() {

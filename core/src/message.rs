@@ -1,4 +1,4 @@
-//! A message as it is stored, and as it is offered.
+//! The message type used for sending, storage and delivery.
 
 use std::sync::Arc;
 
@@ -18,17 +18,17 @@ pub use crate::wire::frame::setting;
 pub mod flag {
     /// Not stored: no seq, no retry.
     pub const NO_PERSIST: u8 = 1;
-    /// Counts as unread in clients.
+    /// Tells clients to show an unread badge.
     pub const RED_DOT: u8 = 2;
     /// A command message.
     pub const SYNC_ONCE: u8 = 4;
-    /// The client says that it sends again.
+    /// The client marks this send as a retry.
     pub const DUP: u8 = 8;
-    /// In entries only: another content makes another message, whatever the client number says.
+    /// In entries only: deduplication compares the payload as well as `client_msg_no`.
     pub(crate) const BY_CONTENT: u8 = 0x10;
-    /// Not a message but an event of a stream on its way to clients: the topic is its type, the
-    /// stream number its id, the timestamp in ms, the seq its place in the stream, the payload its
-    /// data. Never on the wire, never stored.
+    /// Marks a stream event being delivered as a message. The topic holds its type, the stream
+    /// number its ID, the seq its position in the stream and the payload its data; the timestamp is
+    /// in ms. This bit is never sent to clients or stored.
     pub const EVENT: u8 = 0x80;
 }
 
@@ -37,32 +37,31 @@ pub mod flag {
 pub struct Message {
     /// 63-bit snowflake (docs/protocol.md#message-ids).
     pub id: i64,
-    /// Dense place in the channel, from 1; 0 when not stored.
+    /// The gapless position in the channel, from 1; 0 if not stored.
     pub seq: u64,
-    /// The channel by its stored id.
     pub channel: ChannelId,
-    /// The sender; `____system` for messages of the system.
+    /// The sender; `____system` for system messages.
     #[rkyv(with = AsText)]
     pub from: Name,
-    /// The sender's idempotency key; may be empty, then nothing is deduplicated.
+    /// The sender's idempotency key. An empty key disables deduplication.
     #[rkyv(with = AsText)]
     pub client_msg_no: Name,
     /// Bits of [`flag`].
     pub flags: u8,
-    /// Bits of [`setting`], stored and echoed whole.
+    /// Bits of [`setting`], stored and echoed unchanged.
     pub setting: u8,
-    /// Seconds as the sender gave them; never enforced.
+    /// In seconds, as sent; never enforced.
     pub expire: u32,
     /// Unix time in seconds: the time of the entry that stored it.
     pub timestamp: i64,
-    /// Present when the setting bit says so.
+    /// Present if the topic setting bit is set.
     #[rkyv(with = AsText)]
     pub topic: OptionalName,
     /// The stream number of SENDs of protocol 2..=4 with the stream bit.
     #[rkyv(with = AsText)]
     pub stream_no: OptionalName,
-    /// The channel id as receivers see it when it can't be derived from the stored one (API
-    /// command messages show the base channel, docs/http-api.md#send). Not stored.
+    /// The channel ID that recipients see, if it cannot be derived from the stored ID (API command
+    /// messages show the base channel, docs/http-api.md#send). Not stored.
     #[rkyv(with = rkyv::with::Map<AsText>)]
     pub shown: Option<Name>,
     /// Plaintext content.
@@ -70,12 +69,12 @@ pub struct Message {
 }
 
 impl Message {
-    /// Whether the message is kept in the channel's history.
+    /// Whether the message is stored in the channel's history.
     pub fn is_stored(&self) -> bool {
         self.flags & flag::NO_PERSIST == 0
     }
 
-    /// About how many bytes it takes in memory, its ids and names among them.
+    /// The approximate size in memory in bytes, including IDs and names.
     pub(crate) fn size(&self) -> usize {
         let Self { channel, from, client_msg_no, topic, stream_no, shown, payload, .. } = self;
         let names: [&str; _] = [&channel.id, from, client_msg_no, topic, stream_no];
@@ -83,7 +82,8 @@ impl Message {
         160 + payload.len() + names.map(str::len).sum::<usize>()
     }
 
-    /// Whether the frames of its receivers can hold it: none of them sees a longer channel id than the stored one.
+    /// Whether it fits in every recipient's RECV. No recipient sees a channel ID longer than the
+    /// stored one.
     pub(crate) fn fits(&self, is_encrypted: bool) -> bool {
         let head = RecvHead {
             setting: self.setting,
@@ -96,12 +96,12 @@ impl Message {
         self.payload.len() <= head.payload_size_max(is_encrypted)
     }
 
-    /// Whether it is an event of a stream.
+    /// Whether it is a stream event.
     pub(crate) fn is_event(&self) -> bool {
         self.flags & flag::EVENT != 0
     }
 
-    /// The channel id as its sender has written it.
+    /// The channel ID as the sender specified it.
     pub fn addressed(&self) -> &str {
         let stored = &*self.channel.id;
         match (&self.shown, self.channel.kind) {
@@ -112,7 +112,8 @@ impl Message {
         }
     }
 
-    /// The channel id that `receiver` sees in a RECV (docs/messages.md#channel-as-receivers-see-it).
+    /// The channel ID that `receiver` sees in a RECV
+    /// (docs/messages.md#channel-as-receivers-see-it).
     pub(crate) fn channel_shown_to(&self, receiver: &str) -> &str {
         let addressed = self.addressed();
         if self.channel.kind == kind::PERSON && addressed == receiver {
@@ -130,7 +131,7 @@ impl Message {
 
 #[cfg(test)]
 impl Message {
-    /// A message of "a" to the group "g", for tests to change.
+    /// A test message from "a" to the group channel "g".
     pub(crate) fn example() -> Self {
         Self {
             id: 1,
@@ -150,12 +151,12 @@ impl Message {
     }
 }
 
-/// Whether a message with these may have events. Not in a channel without an id: under that one the
-/// claims of client numbers stand ([`crate::stream::StreamKey::claim`]), which are of other slots.
+/// Whether a message with these fields can have stream events. The empty channel ID is reserved for
+/// claims ([`crate::stream::StreamKey::claim`]), which belong to other Raft groups.
 pub(crate) fn is_stream(channel_id: &str, setting: u8, client_msg_no: &str) -> bool {
     let sizes = 1..=crate::stream::CLIENT_NO_SIZE_MAX;
     setting & setting::STREAM != 0 && !channel_id.is_empty() && sizes.contains(&client_msg_no.len())
 }
 
-/// A message shared by those who store, push and repeat it.
+/// A message shared by storage, delivery and retransmission.
 pub type SharedMessage = Arc<Message>;

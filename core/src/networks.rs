@@ -1,12 +1,12 @@
-//! Blocks of IP addresses: whose word about a client's address is believed, and which addresses are one customer's.
+//! CIDR blocks, for trusted proxies and per-address limits.
 
 use std::{
     net::{IpAddr, Ipv6Addr},
     str::FromStr,
 };
 
-/// What one customer of a provider has: an IPv4 address, or an IPv6 /64 by its first address. IPv4 written as IPv6
-/// (`::ffff:…`) counts as IPv4.
+/// The key for per-address limits: an IPv4 address or an IPv6 /64 prefix, as assigned to one ISP
+/// customer. IPv4-mapped addresses (`::ffff:…`) count as IPv4.
 #[must_use]
 pub fn customer(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
@@ -15,25 +15,25 @@ pub fn customer(ip: IpAddr) -> IpAddr {
     }
 }
 
-/// A set of blocks. The empty set stands for the addresses that no host on the internet has.
+/// A set of CIDR blocks. The empty set matches non-public addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Networks(Vec<Block>);
 
-/// Addresses that agree in their first bits, such as `10.0.0.0/8`.
+/// A CIDR block, such as `10.0.0.0/8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Block {
     net: IpAddr,
     bits: u8,
 }
 
-/// A text that is no block.
+/// An invalid CIDR string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("wanted an address or ADDRESS/BITS")]
 pub struct BlockError;
 
 impl Networks {
-    /// Whether `ip` is in one of the blocks. Without blocks: whether it is a loopback, private,
-    /// link-local or unique-local address. IPv4 written as IPv6 (`::ffff:…`) counts as IPv4.
+    /// Whether `ip` is in one of the blocks. The empty set matches loopback, private, link-local
+    /// and unique-local addresses. IPv4-mapped addresses (`::ffff:…`) count as IPv4.
     #[must_use]
     pub fn contains(&self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
@@ -74,7 +74,7 @@ impl Block {
 impl FromStr for Block {
     type Err = BlockError;
 
-    /// An address, or an address and the number of bits that count.
+    /// Parses an address with an optional prefix length.
     fn from_str(text: &str) -> Result<Self, BlockError> {
         let (ip, bits) = match text.split_once('/') {
             Some((ip, bits)) => (ip, Some(bits.parse::<u8>().map_err(|_| BlockError)?)),

@@ -1,8 +1,8 @@
-//! Notices: what a business back end is to be told (docs/http-api.md#webhooks), as rows of a slot's state.
+//! Webhook events (docs/http-api.md#webhooks), queued as rows in a Raft group's state.
 //!
-//! A notice is written in the apply of what it tells of and stays until the receiver has taken it,
-//! so that it survives whatever the slot survives (decision 0013). Each has a number, dense in its
-//! slot from 1, and goes in that order.
+//! An event is written by the apply that causes it and retained until the endpoint accepts it, so
+//! it is as durable as the group (decision 0013). Events are numbered consecutively per group from
+//! 1 and removed in that order.
 
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
@@ -14,33 +14,32 @@ use crate::{
     row::Row,
 };
 
-/// Bits of the flags of a message in an entry, beside those of [`crate::message::flag`]: whether it
-/// is to be told. The leader's configuration decides when it proposes, so that all replicas do alike;
-/// they are not stored with the message.
+/// Bits that select a message's webhook events. In entries they share a byte with
+/// [`crate::message::flag`]. The leader sets them from its configuration when proposing, so that
+/// all replicas agree. They are not stored with the message.
 pub mod tell {
     /// msg.notify.
     pub const STORED: u8 = 0x40;
-    /// msg.offline, for whoever of the recipients has no master session.
+    /// msg.offline, for recipients without a master session.
     pub const OFFLINE: u8 = 0x80;
     /// Both.
     pub const ALL: u8 = STORED | OFFLINE;
 }
 
-/// What is to be told.
+/// The persistent form of a webhook event.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Notice {
-    /// A message was stored. Its content stands in the history.
+    /// A message was stored. Its payload is read from the history.
     Stored {
         channel: ChannelId,
-        /// Its place.
         seq: u64,
-        /// Bits of [`tell`].
+        /// Bits of [`webhook_flag`].
         tells: u8,
-        /// The recipients that came with the send; none: those of the channel.
+        /// Explicit recipients; empty means the channel's.
         #[rkyv(with = AsTexts)]
         recipients: Vec<Name>,
     },
-    /// A session began or ended: an item of user.onlinestatus.
+    /// A session opened or closed: an item of user.onlinestatus.
     Status {
         /// The item (docs/http-api.md#useronlinestatus).
         #[rkyv(with = AsText)]
@@ -48,58 +47,58 @@ pub enum Notice {
     },
 }
 
-/// A notice that does not decode.
+/// A malformed webhook record.
 #[derive(Debug, thiserror::Error)]
 #[error("the notice does not decode: {0}")]
 pub struct NoticeError(String);
 
 impl Notice {
-    /// The bytes for the row.
+    /// Encodes the record for its row.
     ///
     /// # Errors
-    /// When there is no memory for them.
+    /// Allocation failed.
     pub fn encode(&self) -> Result<Bytes, NoticeError> {
         let bytes =
             rkyv::to_bytes::<rancor::Error>(self).map_err(|e| NoticeError(e.to_string()))?;
         Ok(Bytes::copy_from_slice(&bytes))
     }
 
-    /// Reads a row. The bytes come from a disk: they are validated.
+    /// Validates and decodes a record read from disk.
     ///
     /// # Errors
-    /// When they hold no notice.
+    /// The record is malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, NoticeError> {
         rkyv::from_bytes::<Self, rancor::Error>(bytes).map_err(|e| NoticeError(e.to_string()))
     }
 }
 
-/// A notice as it is stored.
+/// A row of the webhook queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NoticeRow {
-    /// The bytes of all notices that the slot has ever had, this one's included: what a range of
-    /// them takes is a difference.
+    /// The cumulative size of the group's events up to and including this one, so that the size of
+    /// a range is a subtraction.
     pub total: u64,
     /// Unix ms of its entry.
     pub time_ms: i64,
-    /// [`Notice::encode`].
+    /// [`WebhookRecord::encode`].
     pub notice: Bytes,
 }
 
 impl NoticeRow {
-    /// What a notice counts beside its own bytes.
+    /// The accounted bytes per row, in addition to the record.
     pub const OVERHEAD: u64 = 40;
 }
 
-/// Which notices a slot has.
+/// The bounds of a Raft group's webhook queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoticeHead {
-    /// The number of the oldest one; [`NoticeHead::next`] when there is none.
+    /// The oldest event's number; equals [`WebhookQueueHead::next`] if the queue is empty.
     pub first: u64,
-    /// The number of the next one.
+    /// The next number to assign.
     pub next: u64,
-    /// [`NoticeRow::total`] of the last one there was.
+    /// [`WebhookRow::total`] of the last event added.
     pub total: u64,
-    /// The same of the last one that has gone.
+    /// [`WebhookRow::total`] of the last event removed.
     pub gone: u64,
 }
 
@@ -110,17 +109,18 @@ impl Default for NoticeHead {
 }
 
 impl NoticeHead {
-    /// How many there are.
+    /// The number of queued events.
     pub fn count(&self) -> u64 {
         self.next.saturating_sub(self.first)
     }
 
-    /// What they take, in bytes.
+    /// The size of the queue in bytes.
     pub fn size(&self) -> u64 {
         self.total.saturating_sub(self.gone)
     }
 
-    /// Numbers the notices of an entry and makes their rows. Gives what the leader goes on with.
+    /// Numbers an entry's events and appends their rows. Returns the events for the leader to
+    /// dispatch.
     pub(crate) fn add(
         &mut self,
         time_ms: i64,
@@ -132,7 +132,7 @@ impl NoticeHead {
         }
         let mut added = Vec::with_capacity(new.len());
         for (notice, message) in new {
-            // No memory for a few bytes: the process is about to end anyway.
+            // Only allocation can fail here, in which case the process is about to abort.
             let Ok(bytes) = notice.encode() else { continue };
             let size = u64::try_from(bytes.len()).unwrap_or(0);
             self.total += size + NoticeRow::OVERHEAD;
@@ -146,7 +146,7 @@ impl NoticeHead {
         added
     }
 
-    /// Notices up to this one go, the oldest first.
+    /// Removes the events up to and including `up_to`, oldest first.
     pub(crate) fn remove(&mut self, up_to: u64, total: u64, rows: &mut Vec<Row>) {
         let end = up_to.saturating_add(1).min(self.next);
         if end <= self.first {
@@ -159,45 +159,46 @@ impl NoticeHead {
     }
 }
 
-/// A notice of an entry that is being applied, with the message it tells of.
+/// An event produced during apply, with its message.
 pub(crate) type NewNotice = (Notice, Option<SharedMessage>);
 
-/// A notice as it is read back.
+/// An event read from the queue.
 #[derive(Clone, Debug)]
 pub struct StoredNotice {
     pub number: u64,
-    /// [`NoticeRow::total`].
+    /// [`WebhookRow::total`].
     pub total: u64,
     /// Unix ms of its entry.
     pub time_ms: i64,
-    /// What it tells; `None` when it does not decode.
+    /// `None` if it failed to decode.
     pub notice: Option<Notice>,
-    /// The message of a [`Notice::Stored`], if it was wanted and is there.
+    /// The message of a [`WebhookRecord::Stored`], if requested and found.
     pub message: Option<SharedMessage>,
 }
 
-/// Numbers of what has no row: it is told now, or never.
+/// Events numbered from here on are not persisted, so their delivery is best effort.
 pub(crate) const WITHOUT_ROW: u64 = 1 << 63;
 
-/// Something to tell the receiver of webhooks, and who wants to hear that it was taken.
+/// A webhook event to send, with the identifiers needed to acknowledge it.
 #[derive(Clone, Debug)]
 pub struct Dispatch {
     pub slot: SlotId,
-    /// Which time this shard leads it. Comes back in [`crate::effect::Event::Dispatched`].
+    /// Identifies this shard's period of leadership. Echoed in
+    /// [`crate::effect::Event::Dispatched`].
     pub incarnation: u64,
-    /// Comes back, too.
+    /// Also echoed.
     pub number: u64,
     pub what: WebhookEvent,
 }
 
 impl Dispatch {
-    /// Whether a row remembers it until it was taken.
+    /// Whether the event is persisted until the endpoint accepts it.
     pub fn has_row(&self) -> bool {
         self.number < WITHOUT_ROW
     }
 }
 
-/// What a receiver is told, with everything that its body needs.
+/// A webhook event with all the data for its request body.
 #[derive(Clone, Debug)]
 pub enum WebhookEvent {
     /// msg.notify.

@@ -1,34 +1,34 @@
-//! How far a device has got the commands of a channel.
+//! A device's position in a channel's command messages.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// What a device has of a channel's commands: all up to a seq, and one run above it that was pushed while
-/// those before it were still to be fetched.
+/// The command messages that a device has acknowledged: a prefix, plus one later range that was
+/// pushed before the gap was fetched.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CommandPosition {
-    /// It has everything up to this seq.
+    /// Everything up to this seq is acknowledged.
     pub read_to: u64,
-    /// It has what came after this seq,
+    /// The exclusive start of the pushed range.
     pub pushed_after: u64,
-    /// up to this one; 0: there is no run.
+    /// The inclusive end of the pushed range; 0 if there is none.
     pub pushed_to: u64,
-    /// The seq up to which commands were fetched last and not acknowledged; 0: none.
+    /// The end of the last unacknowledged fetch; 0 if there is none.
     pub fetched_to: u64,
 }
 
 impl CommandPosition {
-    /// Everything up to this seq, and nothing above.
+    /// A position without a pushed range.
     pub fn at(read_to: u64) -> Self {
         Self { read_to, ..Self::default() }
     }
 
-    /// Whether the device has this command.
+    /// Whether the device has acknowledged this seq.
     pub fn has(&self, seq: u64) -> bool {
         seq <= self.read_to || (self.pushed_after < seq && seq <= self.pushed_to)
     }
 
-    /// A command that was pushed is acknowledged. Of several runs the newest counts: what is forgotten
-    /// comes again.
+    /// Acknowledges a pushed message. Only the newest range is tracked; messages in a dropped range
+    /// are fetched again.
     #[must_use]
     pub fn acknowledge(self, seq: u64) -> Self {
         if self.has(seq) {
@@ -48,7 +48,7 @@ impl CommandPosition {
         }
     }
 
-    /// Everything up to this seq is read.
+    /// Marks everything up to `seq` as read.
     #[must_use]
     pub fn read(self, seq: u64) -> Self {
         let read_to = self.read_to.max(seq);
@@ -59,7 +59,7 @@ impl CommandPosition {
         Self { read_to, pushed_after: 0, pushed_to: 0, ..self }
     }
 
-    /// What was fetched is read.
+    /// Marks the last fetch as read.
     #[must_use]
     pub fn ack_fetched(self) -> Self {
         Self { fetched_to: 0, ..self.read(self.fetched_to) }

@@ -1,30 +1,30 @@
-//! Asks the processor for memory ahead of its use. Changes nothing but time.
+//! CPU cache prefetching. It affects only performance.
 //!
-//! A message that has waited for the disk has left this core's caches. Read one after the
-//! other, its pieces cost a wait each; asked for together, the waits of a whole batch overlap.
+//! A message that has waited for the disk is no longer in this core's caches. Prefetching a whole
+//! batch overlaps cache misses that would otherwise occur one by one.
 
 use std::{ptr, sync::Arc};
 
 const LINE_SIZE: usize = 64;
-/// The processor reads ahead by itself in what is longer.
+/// The hardware prefetcher handles anything longer.
 const SIZE_MAX: usize = 8 * LINE_SIZE;
-/// What an `Arc` has before its value: the counts of its references.
+/// The reference counts that precede the value in an `Arc`.
 const COUNTS_SIZE: usize = 2 * size_of::<usize>();
 
-/// Asks for a value.
+/// Prefetches a value.
 #[inline]
 pub(crate) fn value<T: ?Sized>(value: &T) {
     memory(ptr::from_ref(value).cast(), size_of_val(value));
 }
 
-/// Asks for a shared value, and for the count that a clone or a drop changes.
+/// Prefetches a shared value and its reference counts.
 #[inline]
 pub(crate) fn shared<T: ?Sized>(shared: &Arc<T>) {
     let begin = Arc::as_ptr(shared).cast::<u8>().wrapping_sub(COUNTS_SIZE);
     memory(begin, COUNTS_SIZE + size_of_val(&**shared));
 }
 
-/// To be written: other cores give their copies up.
+/// Prefetches for writing, which invalidates other cores' copies.
 #[inline]
 fn memory(begin: *const u8, size: usize) {
     let end = begin.addr().saturating_add(size.min(SIZE_MAX));

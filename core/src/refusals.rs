@@ -1,5 +1,5 @@
-//! What the log hears of refused callers: who, and why in words. The same about the same one is said
-//! once in a while, so that nobody fills the log; tokens and contents never stand there.
+//! Rate-limited logging of rejected clients. Repeats are suppressed so that clients cannot flood
+//! the log. Tokens and payloads are never logged.
 
 use std::hash::{BuildHasher as _, Hash};
 
@@ -7,19 +7,20 @@ use foldhash::fast::FixedState;
 
 use crate::{code::Code, map::Map};
 
-/// How long the same is not said again.
+/// How long a repeat is suppressed.
 const PAUSE_MS: u64 = 60_000;
-/// Refusals that are remembered; while all of them are fresh, no others are told.
+/// The number of rejections tracked. While none has expired, new ones are not logged.
 const COUNT_MAX: usize = 1_024;
-/// Characters of a name that are shown.
+/// Names are truncated to this many characters.
 const NAME_SIZE_MAX: usize = 64;
 
-/// When each refusal was told last, by a digest of it.
+/// The time at which each rejection was last logged, keyed by its hash.
 #[derive(Debug, Default)]
 pub struct Refusals(Map<u64, u64>);
 
 impl Refusals {
-    /// The line about a refusal, if it is to be told now. `who` may be any text.
+    /// Returns the log line for a rejection, unless it is suppressed. `client` may be untrusted
+    /// input.
     pub fn tell(&mut self, what: &str, who: &str, why: &str, now_ms: u64) -> Option<String> {
         if !self.is_news((what, who, why), now_ms) {
             return None;
@@ -28,7 +29,7 @@ impl Refusals {
         Some(format!("{what} of {who:?} is refused: {why}"))
     }
 
-    /// Whether a hint about something is to be told now.
+    /// Whether a warning about this topic is due.
     pub fn reminds(&mut self, about: impl Hash, now_ms: u64) -> bool {
         self.is_news(("hint", about), now_ms)
     }
@@ -50,7 +51,7 @@ impl Refusals {
     }
 }
 
-/// What a code means for who sent.
+/// A human-readable explanation of a reason code.
 #[must_use]
 pub const fn cause(code: Code) -> &'static str {
     match code {

@@ -1,5 +1,5 @@
-//! What a shard asks the state store to keep, and what it reads back: typed rows. Their bytes are
-//! the business of the storage crate, a file per keyspace.
+//! Typed rows that a shard writes to and reads from the state store. The storage crate encodes
+//! them, in one source file per keyspace.
 
 mod read;
 
@@ -18,19 +18,18 @@ use crate::{
     stream::{StreamKey, StreamPart},
 };
 
-/// When a row was made, and when it was changed last. Rows of the first release have neither.
+/// A row's creation and update times. Rows written by the first release have neither.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Times {
-    /// Unix nanoseconds. The digits below a millisecond are a hash of the row's key, so that rows
-    /// of one entry have different times: data pages are turned by them (docs/http-api.md#data-pages). 0: not
-    /// known.
+    /// Unix nanoseconds; 0 if unknown. The sub-millisecond digits are a hash of the row's key, so
+    /// that rows of one entry get distinct values for pagination (docs/http-api.md#data-pages).
     pub created_ns: i64,
-    /// Unix ms; 0: not known.
+    /// Unix ms; 0 if unknown.
     pub updated_ms: i64,
 }
 
 impl Times {
-    /// Those of a row that is written now.
+    /// Returns the timestamps after a write at `time_ms`.
     pub fn write(self, key: &[&[u8]], time_ms: i64) -> Self {
         let created_ns = match self.created_ns {
             0 => {
@@ -46,23 +45,24 @@ impl Times {
     }
 }
 
-/// A device of a user: what `POST /user/token` registered.
+/// A user's device, as registered by `POST /user/token`.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Device {
     /// 0 slave, 1 master.
     pub level: u8,
-    /// Empty: nobody can log in.
+    /// An empty token disables login.
     pub token: String,
     /// When it was registered.
     pub times: Times,
 }
 
 impl Device {
-    /// The level of a device that may end the sessions of others, and for whose user nobody rings.
+    /// A master device may kick other sessions, and suppresses offline notifications while it is
+    /// online.
     pub(crate) const MASTER: u8 = 1;
 }
 
-/// A row that searches find by the time when it was made.
+/// A row that is indexed by creation time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Dated {
     /// A channel with flags.
@@ -76,38 +76,37 @@ pub enum Dated {
 /// One user's view of one channel (docs/messages.md#conversations).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Conversation {
-    /// Everything up to this seq is read. Never moves back but when the user joins the channel anew.
+    /// Everything up to this seq is read. Decreases only when the user rejoins the channel.
     pub read_to: u64,
     /// Everything up to this seq is hidden from sync.
     pub deleted_to: u64,
-    /// Unix ms of the entry that made the row.
+    /// Unix ms of the entry that created the row.
     pub created_ms: i64,
     /// Unix ms of the entry that changed it last.
     pub updated_ms: i64,
-    /// Of a command channel: the seq up to which commands were fetched last and not acknowledged;
-    /// 0: none. Of any other: [`Self::HIDDEN`], [`Self::LEFT`], or 0.
+    /// In a command channel, the end of the last unacknowledged fetch, or 0. Otherwise
+    /// [`Self::HIDDEN`], [`Self::LEFT`] or 0.
     pub fetched_to: u64,
 }
 
 impl Conversation {
     /// In [`Self::fetched_to`]: the user is on the channel's deny list and doesn't see the conversation.
     pub const HIDDEN: u64 = u64::MAX;
-    /// In [`Self::fetched_to`]: the user has left the channel, and there is no conversation. A word that
-    /// it was read comes too late, and begins none.
+    /// In [`Self::fetched_to`]: a tombstone for a user who left the channel. It keeps a late read
+    /// update from recreating the conversation.
     pub const LEFT: u64 = u64::MAX - 1;
 
-    /// Where a row stands in a list of a user's rows: the one touched last is first, and of those touched in the
-    /// same millisecond the younger.
+    /// Orders a user's rows by update time and then creation time, newest first.
     pub fn by_touch((a_id, a): (&ChannelId, &Self), (b_id, b): (&ChannelId, &Self)) -> Ordering {
         (b.updated_ms, b.created_ms, b_id).cmp(&(a.updated_ms, a.created_ms, a_id))
     }
 
-    /// Everything up to this seq counts as read: what is deleted does, too.
+    /// The effective read position, which includes deleted messages.
     pub fn read_position(&self) -> u64 {
         self.read_to.max(self.deleted_to)
     }
 
-    /// Whether the user doesn't see it, whatever comes.
+    /// Whether the conversation stays hidden even when messages arrive.
     pub fn is_hidden(&self) -> bool {
         self.fetched_to == Self::HIDDEN || self.has_left()
     }
@@ -118,24 +117,24 @@ impl Conversation {
     }
 }
 
-/// Where a conversation ends for its user.
+/// The positions that determine a conversation's unread count.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ConversationEnd {
     pub channel: ChannelId,
     /// The channel's last seq.
     pub last_seq: u64,
-    /// Up to where the user has read: what it wrote itself counts, too.
+    /// The user's read position, including their own messages.
     pub read_to: u64,
 }
 
-/// One remembered send, for G4: 48 bytes in a dedupe row.
+/// One send in the deduplication window (G4): 48 bytes in a dedupe row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DedupeRecord {
     /// Digest of (channel, sender, client_msg_no).
     pub digest: u128,
-    /// The first message's id.
+    /// The original message's ID.
     pub id: i64,
-    /// The first message's seq.
+    /// The original message's seq.
     pub seq: u64,
     /// The time of its entry, Unix ms.
     pub time_ms: i64,
@@ -166,7 +165,7 @@ pub enum Row {
         channel: ChannelId,
         list: List,
         uid: Name,
-        /// Unix ms when added; `None`: it goes.
+        /// Unix ms when added; `None` deletes the row.
         added_ms: Option<i64>,
     },
     /// A device of a user.
@@ -180,77 +179,77 @@ pub enum Row {
     Conversation {
         uid: Name,
         channel: ChannelId,
-        /// The row; `None`: it goes.
+        /// `None` deletes the row.
         conversation: Option<Conversation>,
     },
-    /// A device of a user has positions of its own in the commands of the user's channels.
+    /// Registers a device that has its own command message cursors.
     CommandDevice {
         uid: Name,
         device_id: Name,
-        /// When it asked for commands last, Unix ms; `None`: the row goes.
+        /// Unix ms of its last request for command messages; `None` deletes the row.
         asked_ms: Option<i64>,
     },
-    /// Where such a device stands in a command channel, if that is not where its user stands.
+    /// A registered device's cursor in a command channel, if it differs from the user's.
     CommandPosition {
         uid: Name,
         device_id: Name,
         /// The command channel.
         channel: ChannelId,
-        /// The position; `None`: the row goes.
+        /// `None` deletes the row.
         position: Option<CommandPosition>,
     },
-    /// What one entry added to the window of remembered sends; `None`: the row goes.
+    /// The deduplication records of one entry.
     Dedupe {
         index: u64,
-        /// The sends.
+        /// `None` deletes the row.
         records: Option<Vec<DedupeRecord>>,
     },
-    /// A message to another slot, until that has committed it; `None`: it goes.
+    /// Changes for another Raft group, retained until it commits them. `None` deletes the row.
     Outbox {
         target: SlotId,
-        /// The index of the entry that made it.
+        /// The index of the entry that created it.
         index: u64,
         /// An archived `Vec<ConversationChange>`.
         changes: Option<Bytes>,
     },
-    /// How far `source`'s outbox has been taken over.
+    /// The progress in applying `source`'s outbox.
     Received {
         source: SlotId,
-        /// The index of the last taken row.
+        /// The index of the last applied row.
         index: u64,
     },
-    /// A key of the cluster's own state (group 0).
+    /// A key of the metadata group.
     ClusterKey { key: String, value: Bytes },
-    /// A key of the cluster table goes.
+    /// Deletes a metadata key.
     NoClusterKey { key: String },
     /// The last Raft membership, opaque to the core.
     Membership(Bytes),
-    /// A piece of a stream. It stays.
+    /// Part of a stream. Never deleted.
     Stream { stream: StreamKey, part: StreamPart },
-    /// When something was made, for searches by time. Written once, with the row that it names.
+    /// An entry in the creation time index. Written once, with the row that it refers to.
     Dated {
         what: Dated,
-        /// [`Times::created_ns`] of it.
+        /// The target's [`Timestamps::created_ns`].
         created_ns: i64,
     },
-    /// Something to tell the receiver of webhooks; `None`: it goes.
+    /// A queued webhook event; `None` deletes it.
     Notice { number: u64, row: Option<NoticeRow> },
-    /// Which notices there are.
+    /// The bounds of the webhook queue.
     NoticeHead(NoticeHead),
 }
 
-/// Rows and applied position that belong together.
+/// Rows and an applied position that are written atomically.
 #[derive(Clone, Debug)]
 pub struct Persist {
     pub slot: SlotId,
-    /// The entry whose effects these are.
+    /// The entry that produced the rows.
     pub applied: LogId,
     /// The changes, in order.
     pub rows: Vec<Row>,
 }
 
 impl Row {
-    /// About how many bytes the row takes in queues and on disk.
+    /// The approximate size in queues and on disk, in bytes.
     pub fn size(&self) -> usize {
         match self {
             Self::Message(m) => {

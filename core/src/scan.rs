@@ -1,6 +1,6 @@
-//! Searches over the rows of one slot, page by page: what the manager's data pages read
-//! (docs/http-api.md#data-pages). A page is bounded in rows, in bytes and in rows looked at, so that
-//! no search holds much memory or keeps a reader for long, however large the slot is.
+//! Paginated scans of one Raft group, for the manager's data pages (docs/http-api.md#data-pages).
+//! Each page is limited in rows returned, bytes and rows examined, so memory use and reader time do
+//! not depend on the group's size.
 
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, with};
@@ -18,61 +18,58 @@ use crate::{
 pub struct Scan {
     pub slot: SlotId,
     pub what: ScanOf,
-    /// Where the page before ended ([`ScanPage::next`]); `None`: from the beginning.
+    /// The previous page's cursor ([`ScanPage::next`]), or `None` for the first page.
     pub after: Option<Bytes>,
-    /// How many rows at most. A page may have fewer, or none, and not be the last.
+    /// The row limit. A short or empty page is not necessarily the last.
     #[rkyv(with = AsCount)]
     pub count_max: usize,
 }
 
-/// What a search looks for, and in which order it comes.
+/// The rows to scan, and their order.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ScanOf {
-    /// Who stands on a list of a channel of the slot, by uid → [`ScanRows::List`].
+    /// The entries of a channel list, by uid → [`ScanRows::List`].
     List { channel: ChannelId, list: List },
-    /// Channels that have flags, by [`Times::created_ns`] → [`ScanRows::Channels`].
+    /// Channels that have flags, by [`Timestamps::created_ns`] → [`ScanRows::Channels`].
     Channels {
-        /// When they were made.
         made: Made,
-        /// Which of them.
         filter: ChannelFilter,
     },
-    /// The channels of one id that have flags, by type → [`ScanRows::Channels`].
+    /// Channels with this ID that have flags, by type → [`ScanRows::Channels`].
     ChannelsOf {
-        /// The stored id.
+        /// The stored ID.
         #[rkyv(with = AsText)]
         id: Name,
-        /// Which of them.
         filter: ChannelFilter,
     },
-    /// Users with a device, by when the first one came → [`ScanRows::Users`].
+    /// Users with a device, by first registration → [`ScanRows::Users`].
     Users { made: Made },
     /// One user → [`ScanRows::Users`].
     User {
         #[rkyv(with = AsText)]
         uid: Name,
     },
-    /// Devices, by [`Times::created_ns`] → [`ScanRows::Devices`].
+    /// Devices, by [`Timestamps::created_ns`] → [`ScanRows::Devices`].
     Devices {
         /// When they were registered.
         made: Made,
-        /// Of this flag only.
+        /// An optional filter.
         device_flag: Option<u8>,
     },
     /// The devices of one user, by flag → [`ScanRows::Devices`].
     DevicesOf {
         #[rkyv(with = AsText)]
         uid: Name,
-        /// Of this flag only.
+        /// An optional filter.
         device_flag: Option<u8>,
     },
     /// Conversations, by user and channel → [`ScanRows::Conversations`].
     Conversations {
-        /// How many are passed over before the first that is wanted.
+        /// The number of rows to skip.
         #[rkyv(with = AsCount)]
         skip: usize,
     },
-    /// Messages of one channel of the slot, by seq → [`ScanRows::Messages`].
+    /// Messages of one channel, by seq → [`ScanRows::Messages`].
     ChannelMessages {
         channel: ChannelId,
         /// The lowest seq.
@@ -81,36 +78,33 @@ pub enum ScanOf {
         last: u64,
         /// The highest seq first.
         newest_first: bool,
-        /// Which of them.
         filter: MessageFilter,
     },
-    /// Messages of all channels → [`ScanRows::Messages`]: those of each page by id, the pages
-    /// channel by channel. The caller keeps the best and moves the bounds, so that what can't be
-    /// among them is passed over.
+    /// Messages of all channels → [`ScanRows::Messages`]. Pages advance channel by channel, and
+    /// each is sorted by ID. The caller keeps the top results and narrows the bounds to skip
+    /// messages that cannot qualify.
     Messages {
-        /// Only ids above this one.
+        /// The exclusive lower bound on IDs.
         above: i64,
-        /// Only ids below this one.
+        /// The exclusive upper bound on IDs.
         below: i64,
-        /// The highest ids are wanted, else the lowest.
+        /// Selects the highest IDs if true, otherwise the lowest.
         newest_first: bool,
-        /// Which of them.
         filter: MessageFilter,
     },
 }
 
-/// A span of [`Times::created_ns`], and its order.
+/// A range of [`Timestamps::created_ns`] and a sort order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Made {
-    /// Only what was made after this time.
+    /// The exclusive lower bound.
     pub after_ns: i64,
-    /// Only what was made before this time.
+    /// The exclusive upper bound.
     pub before_ns: i64,
-    /// The newest first, else the oldest.
     pub newest_first: bool,
 }
 
-/// Bounds of a number, both included.
+/// An inclusive numeric range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Bounds {
     pub min: u64,
@@ -124,45 +118,38 @@ impl Default for Bounds {
 }
 
 impl Bounds {
-    /// Whether a number is within.
     pub fn holds(&self, number: u64) -> bool {
         (self.min..=self.max).contains(&number)
     }
 }
 
-/// Which channels; the default takes all.
+/// The default matches all channels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ChannelFilter {
-    /// Of this type only.
+    /// The channel type.
     pub kind: Option<u8>,
-    /// With this flag or without it.
     pub ban: Option<bool>,
-    /// With this flag or without it.
     pub disband: Option<bool>,
     pub members: Bounds,
-    /// How many on the deny list.
+    /// The length of the deny list.
     pub deny: Bounds,
-    /// How many on the allow list.
+    /// The length of the allow list.
     pub allow: Bounds,
 }
 
-/// Which messages; the default takes all.
+/// The default matches all messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct MessageFilter {
-    /// Of this sender only.
     #[rkyv(with = with::Map<AsText>)]
     pub from: Option<Name>,
-    /// With this client number only.
     #[rkyv(with = with::Map<AsText>)]
     pub client_msg_no: Option<Name>,
-    /// With this id only.
     pub id: Option<i64>,
-    /// Only with these bytes somewhere in the content.
+    /// A substring of the payload.
     pub payload: Bytes,
 }
 
 impl MessageFilter {
-    /// Whether a message is wanted.
     pub fn takes(&self, message: &Message) -> bool {
         let is_equal = |wanted: &Option<Name>, is: &Name| wanted.as_ref().is_none_or(|w| w == is);
         is_equal(&self.from, &message.from)
@@ -171,18 +158,18 @@ impl MessageFilter {
             && contains(&message.payload, &self.payload)
     }
 
-    /// Whether it takes every message.
+    /// Whether it matches every message.
     pub fn is_open(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// Whether `part` stands somewhere in `bytes`.
+/// Whether `part` is a substring of `bytes`.
 fn contains(bytes: &[u8], part: &[u8]) -> bool {
     part.is_empty() || bytes.windows(part.len()).any(|window| window == part)
 }
 
-/// A channel as a search shows it.
+/// A channel in a scan result.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ChannelSummary {
     pub channel: ChannelId,
@@ -190,9 +177,9 @@ pub struct ChannelSummary {
     /// When they were set.
     pub times: Times,
     pub members: u64,
-    /// How many on the deny list.
+    /// The length of the deny list.
     pub deny: u64,
-    /// How many on the allow list.
+    /// The length of the allow list.
     pub allow: u64,
     /// The last seq; 0 when it has no messages.
     pub last_seq: u64,
@@ -200,7 +187,7 @@ pub struct ChannelSummary {
     pub last_timestamp: i64,
 }
 
-/// A user as a search shows it.
+/// A user in a scan result.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct UserSummary {
     #[rkyv(with = AsText)]
@@ -210,7 +197,7 @@ pub struct UserSummary {
     pub device_count: u64,
 }
 
-/// A device as a search shows it: never its token.
+/// A device in a scan result. Never includes the token.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct DeviceSummary {
     #[rkyv(with = AsText)]
@@ -224,7 +211,7 @@ pub struct DeviceSummary {
     pub times: Times,
 }
 
-/// A conversation as a search shows it.
+/// A conversation in a scan result.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ConversationSummary {
     #[rkyv(with = AsText)]
@@ -234,7 +221,7 @@ pub struct ConversationSummary {
     pub conversation: Conversation,
 }
 
-/// What a page holds.
+/// The rows of a page.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ScanRows {
     /// Uids with the Unix ms when each was added.
@@ -242,12 +229,10 @@ pub enum ScanRows {
     Channels(Vec<ChannelSummary>),
     Users(Vec<UserSummary>),
     Devices(Vec<DeviceSummary>),
-    /// Conversations, and how many were passed over before them.
     Conversations {
-        /// Of those that were to be passed over.
+        /// The number of rows skipped before `list`.
         #[rkyv(with = AsCount)]
         skipped: usize,
-        /// Those that are wanted.
         list: Vec<ConversationSummary>,
     },
     Messages(#[rkyv(with = with::Map<Shared>)] Vec<SharedMessage>),
@@ -257,12 +242,12 @@ pub enum ScanRows {
 pub struct ScanPage {
     /// The rows, in the order of the search.
     pub rows: ScanRows,
-    /// Where the next page begins ([`Scan::after`]); `None`: there is none.
+    /// The cursor for the next page ([`Scan::after`]), if any.
     pub next: Option<Bytes>,
 }
 
 impl Scan {
-    /// About how many bytes it takes.
+    /// The approximate size in bytes.
     pub fn size(&self) -> usize {
         let after = self.after.as_ref().map_or(0, Bytes::len);
         after

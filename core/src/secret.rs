@@ -1,9 +1,8 @@
-//! Comparing secrets.
+//! Constant-time comparison of secrets.
 
 use subtle::ConstantTimeEq as _;
 
-/// Whether what was given is the secret. It takes as long for a near miss as for a far one; only the length can be
-/// told by it.
+/// Compares in constant time. Timing reveals only the length.
 #[must_use]
 pub fn is_same(given: &[u8], wanted: &[u8]) -> bool {
     given.ct_eq(wanted).into()

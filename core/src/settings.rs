@@ -1,4 +1,4 @@
-//! The part of the configuration that the rules depend on. Immutable for a process.
+//! The settings that the core uses. They are fixed for the life of the process.
 
 use crate::{
     budget::Budget,
@@ -11,119 +11,119 @@ use crate::{
     token,
 };
 
-/// What the shard's rules need to know. Times in milliseconds, sizes in bytes.
+/// A shard's settings. Times are in milliseconds and sizes in bytes.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// This node, 1..=1023.
     pub node: NodeId,
     /// Shards of this node.
     pub shard_count: u16,
-    /// Slots of the cluster.
+    /// Raft groups in the cluster.
     pub slot_count: u16,
     /// CONNECT must carry the registered token (docs/protocol.md#log-in).
     pub token_auth: bool,
-    /// It may be a JWT instead, which is checked outside.
+    /// Also accepts JWTs, which are verified outside the core.
     pub jwt_on: bool,
-    /// The super user's uid.
+    /// The superuser's uid.
     pub manager_uid: Name,
-    /// Its token; empty: nobody may log in as the super user.
+    /// The superuser's token; empty disables its login.
     pub manager_token: Name,
-    /// Uids with this ending need no token; empty: all need one.
+    /// Uids with this suffix need no token; empty disables the exemption.
     pub visitor_suffix: Name,
-    /// Payloads go in the clear.
+    /// Disables payload encryption.
     pub encryption_off: bool,
-    /// JSON-RPC is refused.
+    /// Disables JSON-RPC.
     pub json_off: bool,
-    /// EVENTs hold the message's id as a string, too.
+    /// EVENTs also carry the message ID as a string.
     pub id_strings_on: bool,
     /// No allow-list check for person channels.
     pub person_allow_off: bool,
-    /// Peers whose word about a client's address is believed (PROXY header, X-Forwarded-For,
-    /// X-Real-IP).
+    /// Proxies trusted to report client addresses (PROXY header, X-Forwarded-For, X-Real-IP).
     pub trusted_proxies: Networks,
-    /// Connections are counted by address: those of trusted peers for whom they speak.
+    /// Counts connections per address, using the forwarded address for trusted proxies.
     pub counts_addresses: bool,
-    /// Silence after which an authenticated connection is closed.
+    /// The idle timeout of authenticated connections.
     pub idle_ms: u64,
-    /// Silence allowed before CONNECT.
+    /// The timeout for receiving CONNECT.
     pub connect_ms: u64,
     /// Time allowed from CONNECT to CONNACK.
     pub auth_ms: u64,
-    /// RECV is repeated after this time.
+    /// The RECV retransmission interval.
     pub retry_ms: u64,
-    /// How often the unacknowledged are looked through.
+    /// The interval between scans for unacknowledged RECVs.
     pub retry_scan_ms: u64,
-    /// How often a RECV is repeated at most.
+    /// The maximum number of retransmissions per RECV.
     pub retry_count_max: u8,
-    /// RECVs of one connection that may wait for their RECVACK; older ones are not repeated.
+    /// Unacknowledged RECVs retained per connection. Older ones are not retransmitted.
     pub unacked_count_max: usize,
-    /// The same in bytes of content.
+    /// The same limit in payload bytes.
     pub unacked_size_max: usize,
-    /// A send or change that has no answer after this time is answered with an error.
+    /// The timeout for sends and writes.
     pub request_ms: u64,
-    /// Remembered sends of each slot that this node leads (G4).
+    /// The deduplication window of each Raft group that this node leads (G4).
     pub dedupe_window: DedupeWindow,
     /// Each shard's memory budget for queues.
     pub budget: Budget,
-    /// Bytes that may wait in a slot's accumulator.
+    /// The size limit of a Raft group's accumulator.
     pub accumulator_size_max: usize,
     /// Larger channels have versioned member sets; smaller ones send their member list with each message.
     pub inline_members_max: usize,
     /// A message for more recipients on one shard is queued and written in slices.
     pub direct_recipients_max: usize,
-    /// Bytes of parcels in flight to a remote shard, divided by this node's shard count (by eight at most).
+    /// Bytes of delivery batches in flight to a remote shard, divided by this node's shard count
+    /// (by eight at most).
     pub link_window: usize,
     /// The largest window of a channel, in messages. Sessions must remember as many seqs to recognize redeliveries.
     pub channel_window_max: usize,
     /// Unacknowledged sends at which a connection is paused, whatever their size.
     pub connection_window_max: usize,
-    /// An entry is proposed when this many bytes have gathered.
+    /// An entry is proposed once this many bytes have accumulated.
     pub entry_size_target: usize,
-    /// Bytes of channels and users that a shard keeps in memory, about.
+    /// The approximate size limit of a shard's channel and user cache.
     pub cache_size_max: usize,
-    /// Bytes that may wait for the state lane before the shard stops proposing.
+    /// Bytes queued for the storage thread at which the shard stops proposing.
     pub state_queue_size_max: usize,
-    /// Sends per second of one connection; 0: no bound.
+    /// Sends per second per connection; 0 is unlimited.
     pub sends_per_second_max: u32,
-    /// Sends per second of one user on this node; 0: no bound.
+    /// Sends per second per user on this node; 0 is unlimited.
     pub sends_per_user_max: u32,
-    /// The same of one address.
+    /// Sends per second per address on this node; 0 is unlimited.
     pub sends_per_address_max: u32,
-    /// Sends per second of clients to one channel; 0: no bound.
+    /// Client sends per second per channel; 0 is unlimited.
     pub sends_per_channel_max: u32,
-    /// Sessions of one uid on all nodes, which the leader of its slot counts; a CONNECT beyond it is refused.
+    /// The cluster-wide session limit per uid, enforced at CONNECT by the presence owner.
     pub sessions_per_user_max: usize,
-    /// The longest uid or device id, in bytes.
+    /// The maximum length of a uid or device ID.
     pub uid_size_max: usize,
-    /// The longest channel id as a client writes it, in bytes.
+    /// The maximum length of a channel ID as sent by a client.
     pub channel_id_size_max: usize,
-    /// Which messages the receiver of webhooks is told of: bits of [`crate::notice::tell`].
+    /// The enabled message webhooks: bits of [`crate::notice::webhook_flag`].
     pub tells: u8,
-    /// It is told of sessions, too.
+    /// Enables the online status webhook.
     pub tells_status: bool,
-    /// Bytes of notices that a slot keeps for it; beyond them the oldest go.
+    /// The size limit of each Raft group's webhook queue. The oldest events are dropped first.
     pub notices_size_max: u64,
-    /// How long they are kept.
+    /// How long undelivered webhook events are retained.
     pub notice_ms_max: i64,
-    /// A datasource knows system accounts (docs/http-api.md#datasource).
+    /// A datasource supplies system accounts (docs/http-api.md#datasource).
     pub has_datasource: bool,
-    /// From the start somebody judges what clients send ([`crate::effect::Event::Hooks`]).
+    /// Moderation is enabled at startup ([`crate::effect::Event::Hooks`]).
     pub has_hook: bool,
-    /// A client's SEND waits so long for the verdict of a hook.
+    /// The timeout for a hook's verdict.
     pub hook_ms: u64,
-    /// Channel types in which it goes on without one; in others it is refused (15).
+    /// Channel types that accept a send without a verdict. The others reject it (code 15).
     pub hook_open: Kinds,
-    /// The steps of each message are told ([`crate::effect::Effect::Trace`]).
+    /// Enables message tracing ([`crate::effect::Effect::Trace`]).
     pub traces: bool,
 }
 
 impl Settings {
-    /// Whether a user needs no token whatever `token_auth` says.
+    /// Whether a user is exempt from `token_auth`.
     pub(crate) fn is_visitor(&self, uid: &str) -> bool {
         !self.visitor_suffix.is_empty() && uid.ends_with(&*self.visitor_suffix)
     }
 
-    /// Whether what a user shows is looked at as a JWT, too.
+    /// Whether this token should also be verified as a JWT.
     pub(crate) fn takes_jwt(&self, uid: &str, token: &str) -> bool {
         self.jwt_on
             && self.token_auth
@@ -132,13 +132,13 @@ impl Settings {
             && !self.is_visitor(uid)
     }
 
-    /// What the receiver of webhooks is told of a message, if it is stored as such (docs/http-api.md#webhooks).
+    /// The webhook events for a message stored in this channel type (docs/http-api.md#webhooks).
     pub(crate) fn tells_of(&self, channel_kind: u8) -> u8 {
         if channel_kind == kind::AGENT { self.tells & !tell::OFFLINE } else { self.tells }
     }
 }
 
-/// The defaults of the configuration: a test in `src/node/settings.rs` holds both together.
+/// A test in `src/node/settings.rs` checks that these match the configuration's defaults.
 impl Default for Settings {
     fn default() -> Self {
         Self {

@@ -1,12 +1,13 @@
-//! Streams: what back ends append to a message after it was sent (docs/messages.md#streams).
+//! Streams: events that backends append to a message after sending it (docs/messages.md#streams).
 //!
 //! ```text
-//! stream  (channel, client_msg_no)       whose, how many events
-//!   lane  event_key, `main` by default   open ─► closed | error | cancelled
-//!     text parts, contents               what deltas and snapshots have made
+//! stream     (channel, client_msg_no)       sender, event count
+//!   substream  event_key, default `main`    open ─► closed | error | cancelled
+//!     text parts, contents                  built from deltas and snapshots
 //! ```
-//! A stream lives in the slot of its channel. The stream of the empty channel is a **claim**: it lives
-//! in the slot of the client number, and says in which channel that number is at home and whose it is.
+//! A stream belongs to its channel's Raft group. A stream with an empty channel is a **claim**. It
+//! belongs to the Raft group of its `client_msg_no` and records the channel and sender that own
+//! that value.
 
 mod event;
 mod view;
@@ -23,31 +24,30 @@ use crate::{
     id::{ChannelId, Name, SlotId},
 };
 
-/// The lane of events that name none.
+/// The default substream.
 pub const MAIN_LANE: &str = "main";
-/// The lane that says that a message is complete.
+/// The substream that marks a message as complete.
 pub const FINISH_LANE: &str = "__finish__";
-/// Bytes of text in one lane, at most; a delta beyond it is refused.
+/// The text limit per substream, in bytes. A delta that would exceed it is rejected.
 pub const TEXT_SIZE_MAX: u64 = 1 << 20;
-/// Bytes of text and contents in all lanes of one stream, at most.
+/// The limit on a stream's text and contents across all substreams, in bytes.
 pub(crate) const STREAM_SIZE_MAX: u64 = 4 << 20;
-/// Lanes of one stream, at most.
+/// The maximum number of substreams per stream.
 pub(crate) const LANE_COUNT_MAX: usize = 256;
-/// The longest client number of a stream, in bytes: it stands in keys of the store.
+/// The maximum length in bytes of a stream's `client_msg_no`, which is part of storage keys.
 pub const CLIENT_NO_SIZE_MAX: usize = 4 << 10;
-/// A claim that is older than this, in milliseconds, may be taken over by another channel.
+/// The age after which another channel may take over a claim.
 pub(crate) const CLAIM_MS: i64 = 24 * 60 * 60 * 1_000;
-/// Events after which the ids of older ones may be forgotten: those of the last so many parts.
+/// Event IDs are deduplicated within this many of the most recent text parts.
 pub const PARTS_REMEMBERED: usize = 4;
-/// Streams that one [`crate::request::Request::Streams`] may name.
+/// The maximum number of streams in one [`crate::request::Request::Streams`].
 pub const STREAMS_PER_READ_MAX: usize = 1_000;
 
-/// Which stream.
+/// Identifies a stream.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct StreamKey {
-    /// The channel of the message, by its stored id; the empty one for a claim.
+    /// The message's stored channel; empty for a claim.
     pub channel: ChannelId,
-    /// The client number of the message.
     #[rkyv(with = AsText)]
     pub client_msg_no: Name,
 }
@@ -58,29 +58,28 @@ impl StreamKey {
         Self { channel, client_msg_no: client_msg_no.into() }
     }
 
-    /// The claim of a client number.
+    /// The key of the claim on a `client_msg_no`.
     pub fn claim(client_msg_no: impl Into<Name>) -> Self {
         Self { channel: ChannelId::new("", 0), client_msg_no: client_msg_no.into() }
     }
 
-    /// The slot that holds it.
+    /// The Raft group that owns the stream.
     pub fn slot(&self, slot_count: u16) -> SlotId {
         let id = if self.channel.id.is_empty() { &self.client_msg_no } else { &self.channel.id };
         SlotId::of(id, slot_count)
     }
 }
 
-/// How far a lane is.
+/// The lifecycle state of a substream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum LaneStatus {
-    /// More may come.
+    /// Accepts further events.
     #[default]
     Open,
-    /// Ended as planned.
+    /// Completed normally.
     Closed,
     /// Ended by an error.
     Error,
-    /// Given up.
     Cancelled,
 }
 
@@ -95,29 +94,29 @@ impl LaneStatus {
         }
     }
 
-    /// Whether nothing can change the lane any more.
+    /// Whether the substream can no longer change.
     pub fn is_end(self) -> bool {
         self != Self::Open
     }
 }
 
-/// What is known of a stream as a whole.
+/// Stream-level metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Head {
-    /// The sender of its message; empty: not known.
+    /// The message's sender; empty if unknown.
     #[rkyv(with = AsText)]
     pub from: Name,
-    /// The id of its message; 0: not known.
+    /// 0 if unknown.
     pub message_id: i64,
     /// How many events were stored.
     pub seq: u64,
-    /// How many events have changed it, deltas too: the order of pushes.
+    /// The number of changes including deltas, which orders pushes.
     pub version: u64,
-    /// Bytes of text and contents in all lanes.
+    /// Bytes of text and contents in all substreams.
     pub size: u64,
-    /// Unix ms when the client number was claimed; 0: it was not.
+    /// Unix ms when the `client_msg_no` was claimed; 0 if unclaimed.
     pub claimed_ms: i64,
-    /// Where the client number is at home. Claims only.
+    /// The channel that owns the `client_msg_no`. Claims only.
     pub owner: ChannelId,
 }
 
@@ -135,28 +134,26 @@ impl Default for Head {
     }
 }
 
-/// Where the stored snapshot of a lane is.
+/// The location of a substream's stored snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Source {
-    /// There is none.
     #[default]
     None,
-    /// It is the lane's text.
+    /// The substream's text.
     Text,
-    /// It is the live content.
+    /// The live content.
     Live,
-    /// It is the stored content.
+    /// The stored content.
     Stored,
 }
 
-/// A lane without its text and contents. All but the text's size is about its last stored event.
+/// A substream's metadata. Apart from the text size, it describes the last stored event.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Lane {
-    /// How far it is.
     pub status: LaneStatus,
-    /// The seq of its last stored event; 0: none was.
+    /// The seq of the last stored event; 0 if there is none.
     pub seq: u64,
-    /// That event's id.
+    /// That event's ID.
     #[rkyv(with = AsText)]
     pub event_id: Name,
     /// Its type, in lower case.
@@ -166,19 +163,18 @@ pub struct Lane {
     pub visibility: Name,
     /// Unix ms.
     pub occurred_ms: i64,
-    /// What the stored snapshot is.
     pub snapshot: Source,
     /// Bytes of text.
     pub text_size: u64,
-    /// Parts of text begun.
+    /// The number of text parts started.
     pub part_count: u32,
     /// Bytes of the live content; 0: none.
     pub live_size: u64,
     /// Bytes of the stored content; 0: none.
     pub stored_size: u64,
-    /// The caller's number of the end.
+    /// The end reason supplied by the caller.
     pub end_reason: u8,
-    /// The caller's text of the end.
+    /// The error message supplied by the caller.
     #[rkyv(with = AsText)]
     pub error: Name,
 }
@@ -204,71 +200,70 @@ impl Default for Lane {
     }
 }
 
-/// What tells an event that comes again.
+/// Hashes that detect a duplicate event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EventDigest {
     pub id: u64,
-    /// Of its type and payload.
+    /// The hash of its type and payload.
     pub content: u64,
 }
 
-/// Marks stand among the digests of a part; no content has such a digest.
+/// A part's digests are interleaved with markers, which use reserved `content` values.
 impl EventDigest {
     const REQUEST: u64 = 0;
     const START: u64 = 1;
 
-    /// The event before it came with this request ([`StreamAppend::request`]).
+    /// A marker for the request that carried the preceding event ([`StreamAppend::request`]).
     pub(crate) fn of_request(request: u64) -> Self {
         Self { id: request, content: Self::REQUEST }
     }
 
-    /// The lane's text begins in the part with this number. Stands first.
+    /// A marker for the part in which the substream's text starts. It comes first.
     pub(crate) fn of_start(number: u32) -> Self {
         Self { id: number.into(), content: Self::START }
     }
 
-    /// Whether it is of an event.
+    /// Whether this is an event rather than a marker.
     pub(crate) fn is_event(&self) -> bool {
         self.content > Self::START
     }
 
-    /// The number of a mark made by [`Self::of_start`].
+    /// The part number in a [`Self::start_marker`].
     pub fn start(&self) -> Option<u32> {
         u32::try_from(self.id).ok().filter(|_| self.content == Self::START)
     }
 }
 
-/// A piece of a stream, as the store keeps it: a row each.
+/// One stored row of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StreamPart {
-    /// The stream as a whole.
+    /// Stream metadata.
     Head(Head),
-    /// A lane.
+    /// Substream metadata.
     Lane {
         key: Name,
-        /// What is known of it.
         lane: Lane,
     },
-    /// A part of a lane's text.
+    /// Part of a substream's text.
     Text {
         key: Name,
-        /// Its place, from 0.
+        /// Starts at 0.
         number: u32,
-        /// The events that it is made of.
+        /// The events that produced this part.
         events: Vec<EventDigest>,
         text: String,
     },
-    /// A content of a lane.
+    /// A substream's JSON content.
     Content {
         key: Name,
-        /// Whether deltas have made it; else it was stored as a snapshot.
+        /// True if set by a delta, false if stored as a snapshot.
         is_live: bool,
         json: Bytes,
     },
 }
 
 impl StreamPart {
-    /// About how many bytes it takes.
+    /// The approximate size in bytes.
     pub fn size(&self) -> usize {
         match self {
             Self::Head(head) => 64 + head.from.len() + head.owner.id.len(),

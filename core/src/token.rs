@@ -1,19 +1,19 @@
-//! JWTs of clients: what the rules know of them. Signatures and keys are looked at outside
+//! Types for client JWT authentication. Signatures are verified outside the core
 //! ([`crate::effect::Effect::CheckToken`]).
 
 use crate::id::{ConnId, Name};
 
-/// A longer token is none, in bytes.
+/// The maximum size of a JWT in bytes.
 const SIZE_MAX: usize = 8 << 10;
 
-/// Whether a token may be a JWT: three parts, the first of them a JSON object in base64. One that was stored may look
-/// like that, too.
+/// Whether a token looks like a JWT: three parts, the first a base64 JSON object. A registered
+/// token may also match.
 pub(crate) fn is_jwt(token: &str) -> bool {
     let dots = || token.bytes().filter(|byte| *byte == b'.').count();
     token.len() <= SIZE_MAX && token.starts_with("ey") && dots() == 2
 }
 
-/// A token that is to be checked, and who shows it.
+/// A token to verify, and the client that presented it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenCheck {
     pub conn: ConnId,
@@ -22,38 +22,38 @@ pub struct TokenCheck {
     pub token: Name,
 }
 
-/// What a good token gives whoever shows it.
+/// The permissions granted by a valid token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TokenGrant {
-    /// The level of the device.
+    /// The device level.
     pub level: u8,
-    /// When the session ends, in Unix ms.
+    /// The session's expiry in Unix ms.
     pub until_ms: i64,
 }
 
-/// What is wrong with a token.
+/// The reason that a JWT was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenFault {
-    /// No JWT, or one with a critical part that nobody knows.
+    /// Not a JWT, or it has an unsupported critical header.
     Form,
-    /// No key of its `kid` and algorithm.
+    /// No key matches its `kid` and algorithm.
     Key,
-    /// Its key has not signed it.
+    /// The signature is invalid.
     Signature,
-    /// Its time is over, or has not begun.
+    /// Expired or not yet valid.
     Time,
-    /// Of another issuer, or for another audience.
+    /// Wrong issuer or audience.
     Issuer,
-    /// A claim that is needed is missing or of the wrong kind.
+    /// A required claim is missing or has the wrong type.
     Claims,
-    /// Another user's, or for another device flag.
+    /// Issued for another user or device flag.
     User,
-    /// It can't be said now: there are no keys yet, or too many tokens wait.
+    /// Verification is unavailable: no keys are loaded yet, or the queue is full.
     Unchecked,
 }
 
 impl TokenFault {
-    /// Every fault, in its order.
+    /// All errors in declaration order.
     pub const ALL: [Self; 8] = [
         Self::Form,
         Self::Key,
@@ -65,7 +65,7 @@ impl TokenFault {
         Self::Unchecked,
     ];
 
-    /// Its name in metrics.
+    /// The metric label value.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -80,7 +80,7 @@ impl TokenFault {
         }
     }
 
-    /// For the log: what is wrong with the JWT that was shown.
+    /// A description for the log.
     pub(crate) const fn why(self) -> &'static str {
         match self {
             Self::Form => "its JWT can't be read",
@@ -99,7 +99,7 @@ impl TokenFault {
     }
 }
 
-/// How many were refused for each fault.
+/// Rejection counts by error.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ByFault([u64; TokenFault::ALL.len()]);
 
@@ -110,7 +110,6 @@ impl ByFault {
         }
     }
 
-    /// How many for this one.
     #[must_use]
     pub fn of(&self, fault: TokenFault) -> u64 {
         self.0.get(fault as usize).copied().unwrap_or(0)

@@ -1,20 +1,20 @@
-//! Steps on the way of a message, for whoever looks for one that went astray (docs/settings.md#log).
+//! Message tracing, for diagnosing lost messages (docs/settings.md#log).
 
 use crate::{
     id::{ChannelId, ConnId, Name},
     message::Message,
 };
 
-/// What has happened to a message, as trace.log names it.
+/// A stage in a message's life, as named in trace.log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// A client has sent it.
+    /// Received from a client.
     OnSend,
-    /// It has its seq, and is stored.
+    /// Assigned a seq and stored.
     Persist,
-    /// It is written to a connection of its receiver. Told of person channels only.
+    /// Written to a recipient's connection. Traced for person channels only.
     PushOnline,
-    /// That client has it.
+    /// Acknowledged by the recipient.
     Recvack,
 }
 
@@ -30,24 +30,22 @@ impl Action {
     }
 }
 
-/// One step of one message: ids and numbers, never content.
+/// A trace record. Contains identifiers, never the payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     pub action: Action,
-    /// The client number.
     pub no: Name,
     pub message_id: i64,
-    /// Its seq; 0: it has none yet, or is not stored.
+    /// 0 if not yet assigned or not stored.
     pub message_seq: u64,
     pub channel: ChannelId,
-    /// Who has sent it, or is to get it.
+    /// The sender or recipient.
     pub uid: Name,
-    /// On which connection, if it is about one.
+    /// The connection involved, if any.
     pub conn: Option<ConnId>,
 }
 
 impl Step {
-    /// A step of this message.
     pub fn new(action: Action, message: &Message, uid: &Name, conn: Option<ConnId>) -> Self {
         Self {
             action,

@@ -1,4 +1,4 @@
-//! Raft entries and outbox rows from a disk or a peer.
+//! Fuzzes the decoding of Raft entries and outbox rows from disk or a peer.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

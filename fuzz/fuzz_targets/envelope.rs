@@ -1,5 +1,5 @@
-//! What another node sends over a link: any bytes, as a batch and as the archive of one record.
-//! What is read is written again and read alike.
+//! Fuzzes envelope decoding, with the input as a batch and as the archive of one record. Decoded
+//! envelopes must round-trip.
 #![no_main]
 
 use jindou_core::link;

@@ -1,4 +1,4 @@
-//! Frames that decode are written and read again as they were.
+//! Fuzzes client frame decoding. Decoded frames must round-trip.
 #![no_main]
 
 use jindou_core::wire::frame::{Frame, decode, encode, setting, size};
@@ -15,7 +15,7 @@ fuzz_target!(|data: &[u8]| {
     assert_eq!(size(bytes), Ok(Some(taken)));
     let mut out = Vec::new();
     encode(&frame, version, &mut out).expect("what was read can be written");
-    // Trailing bytes and longer lengths are not kept, nothing else is lost.
+    // Only trailing bytes and overlong length encodings are lost.
     assert!(out.len() <= taken);
     let again = decode(&out, version).expect("ours").expect("whole");
     let mut expected = frame;

@@ -1,4 +1,4 @@
-//! Bodies of HTTP requests: every reader, whatever the bytes.
+//! Fuzzes every HTTP request body parser.
 #![no_main]
 
 use jindou_api::fuzz_body;

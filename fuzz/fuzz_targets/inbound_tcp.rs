@@ -1,4 +1,4 @@
-//! A TCP connection in any pieces.
+//! Fuzzes a TCP connection's input under varying fragmentation.
 #![no_main]
 
 use jindou_core::wire::inbound::{Inbound, Transport};

@@ -1,4 +1,5 @@
-//! A WebSocket connection in any pieces, mostly behind a good upgrade.
+//! Fuzzes a WebSocket connection's input under varying fragmentation, with or without a valid
+//! upgrade.
 #![no_main]
 
 use jindou_core::wire::inbound::{Inbound, Transport};

@@ -1,4 +1,4 @@
-//! Text of a client: found by the scanner, read or refused.
+//! Fuzzes the JSON-RPC scanner and decoders.
 #![no_main]
 
 use jindou_core::wire::jsonrpc::{Scan, Scanner, decode, decode_reply, encode_error};
@@ -26,7 +26,7 @@ fuzz_target!(|data: &[u8]| {
             assert!(!error.message.is_empty());
             let mut reply = Vec::new();
             encode_error(&mut reply, error.id.as_deref(), 0, &error.message);
-            // Our answer is one whole object that can be read.
+            // The error response must be one complete, decodable object.
             let whole = Scan::Whole { skip: 0, end: reply.len() };
             assert_eq!(Scanner::default().scan(&reply), whole);
             decode_reply(&reply).expect("ours");

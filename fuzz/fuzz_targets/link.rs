@@ -1,4 +1,4 @@
-//! What a node link brings, before anybody knows who is at the other end.
+//! Fuzzes link frame decoding, which runs before the peer is authenticated.
 #![no_main]
 
 use bytes::Bytes;
@@ -33,7 +33,7 @@ fn check(frame: &Frame) {
     frame.encode(&mut bytes);
     let again = Frame::decode(Bytes::copy_from_slice(&bytes[4..])).expect("ours");
     match (frame, &again) {
-        // The text is cleaned and cut.
+        // The reason string is sanitized and truncated.
         (Frame::Refusal(one), Frame::Refusal(other)) => assert_eq!(one.code, other.code),
         (one, other) => assert_eq!(one, other),
     }

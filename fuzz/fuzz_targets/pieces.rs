@@ -1,8 +1,8 @@
-//! Shared by the connection targets: the same bytes in different pieces.
+//! Shared by the connection targets: checks that fragmentation does not affect decoding.
 
 use jindou_core::wire::inbound::Inbound;
 
-/// What a connection makes of `bytes`: packets in words, the error, the answers.
+/// Feeds `bytes` in chunks. Returns the formatted packets and error, and the response bytes.
 fn transcript(mut inbound: Inbound, bytes: &[u8], piece: usize) -> (Vec<String>, Vec<u8>) {
     let (mut seen, mut out) = (Vec::new(), Vec::new());
     for piece in bytes.chunks(piece.max(1)) {
@@ -26,7 +26,7 @@ fn transcript(mut inbound: Inbound, bytes: &[u8], piece: usize) -> (Vec<String>,
     (seen, out)
 }
 
-/// The same, with the reader dropped after every packet and the rest left in it.
+/// Like [`transcript`], but drops the feed after each packet, leaving the remaining bytes buffered.
 fn held(mut inbound: Inbound, bytes: &[u8]) -> (Vec<String>, Vec<u8>) {
     let (mut seen, mut out) = (Vec::new(), Vec::new());
     let mut bytes = bytes.to_vec();
@@ -45,7 +45,8 @@ fn held(mut inbound: Inbound, bytes: &[u8]) -> (Vec<String>, Vec<u8>) {
     }
 }
 
-/// Whole, byte by byte, in pieces of `piece`, and packet by packet it is the same.
+/// Asserts identical results whether the input is fed whole, byte by byte, in chunks of `piece`, or
+/// packet by packet.
 pub fn check(inbound: Inbound, bytes: &[u8], piece: usize) {
     let whole = transcript(inbound.clone(), bytes, bytes.len());
     assert_eq!(transcript(inbound.clone(), bytes, 1), whole);

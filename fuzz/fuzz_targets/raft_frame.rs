@@ -1,4 +1,4 @@
-//! What a replica hears from another, and what it finds in its log: any bytes behind a right checksum.
+//! Fuzzes the decoding of Raft frames and log records that have a valid checksum.
 #![no_main]
 
 use jindou_cluster::fuzzing;

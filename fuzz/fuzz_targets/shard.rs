@@ -1,4 +1,5 @@
-//! A node under any order of events: bytes of clients, requests, commits, losses, time.
+//! Fuzzes a node with arbitrary event sequences: client bytes, requests, commits, losses and clock
+//! ticks.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! What the storage finds on its disk: any bytes as rows of every keyspace, and as its files.
+//! Fuzzes the storage decoders, with the input as a row of each keyspace and as each file.
 #![no_main]
 
 use jindou_storage::fuzzing;

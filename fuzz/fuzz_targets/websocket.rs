@@ -1,4 +1,4 @@
-//! Frames of a client, read by us and by tungstenite.
+//! Differential fuzzing of the WebSocket frame reader against tungstenite.
 #![no_main]
 
 use std::io::{self, Cursor, Read, Write};
@@ -7,7 +7,7 @@ use jindou_core::wire::websocket::{Reader, Role, Step};
 use libfuzzer_sys::fuzz_target;
 use tungstenite::{Message, WebSocket};
 
-/// Reads a byte string, drops what is written.
+/// A mock socket that reads from a slice and discards writes.
 struct Wire<'a>(Cursor<&'a [u8]>);
 
 impl Read for Wire<'_> {
@@ -44,7 +44,7 @@ fuzz_target!(|data: &[u8]| {
         match socket.read() {
             Ok(Message::Binary(data)) => theirs.extend_from_slice(&data),
             Ok(Message::Text(text)) => theirs.extend_from_slice(text.as_bytes()),
-            // Behind a close frame we read nothing.
+            // Our reader stops at a close frame.
             Ok(Message::Close(_)) => break false,
             Ok(_) => {}
             Err(_) => break true,

@@ -61,7 +61,7 @@ fn numbers(words: &[&str]) -> Outcome<Vec<usize>> {
     Ok(words.iter().map(|word| word.parse()).collect::<Result<_, _>>()?)
 }
 
-/// Sends back what comes.
+/// Echoes input.
 fn echo(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
     for event in inbox.events.drain(..) {
         if let Event::Bytes { conn, range } = event {
@@ -76,7 +76,7 @@ fn echo(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
 
 type Step = dyn FnMut(Now, &mut Inbox, &mut Outbox) -> Stepped;
 
-/// Sends what comes to every connection.
+/// Sends all input to every connection.
 fn everyone() -> impl FnMut(Now, &mut Inbox, &mut Outbox) -> Stepped {
     let mut conns = std::collections::BTreeSet::new();
     move |_, inbox, outbox| {
@@ -269,8 +269,8 @@ fn measure(
     Ok(())
 }
 
-/// One sender, many receivers, the sender among them: it sends the next message when it has got
-/// its own copy of one.
+/// One sender and many receivers, including the sender, which sends again when it receives its own
+/// copy.
 fn fanout(address: SocketAddr, pid: &str, numbers: &[usize]) -> Outcome {
     let &[count, depth, size, seconds, cpu] = numbers else {
         return Err("receivers, in flight, bytes, seconds, CPU".into());
@@ -337,7 +337,7 @@ fn fanout(address: SocketAddr, pid: &str, numbers: &[usize]) -> Outcome {
     Ok(())
 }
 
-/// What a connection costs that has sent once and is silent since.
+/// Measures the memory of a connection that is idle after one message.
 fn idle(address: SocketAddr, pid: &str, count: usize) -> Outcome {
     let mut warm = TcpStream::connect(address)?;
     warm.write_all(b"warm")?;
@@ -346,7 +346,6 @@ fn idle(address: SocketAddr, pid: &str, count: usize) -> Outcome {
     let begin = Instant::now();
     let mut streams = Vec::new();
     for n in 0..count {
-        // Further local addresses, so that ports last.
         let stream = TcpStream::connect(address).map_err(|e| format!("{n}: {e}"))?;
         streams.push(stream);
     }
@@ -377,7 +376,7 @@ fn pin(cpu: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// The least of epoll.
+/// A minimal epoll wrapper.
 struct Poller {
     fd: i32,
     events: Vec<libc::epoll_event>,

@@ -1,4 +1,4 @@
-//! How many connections a node takes: in all, from one address, and as its descriptors allow.
+//! Connection limits: per node, per client address and by available file descriptors.
 
 use std::{
     collections::HashMap,
@@ -13,12 +13,11 @@ use std::{
 
 use jindou_core::networks::{Networks, customer};
 
-/// How long the same refusal is not told again.
+/// Minimum interval between warnings about the same limit.
 const TELL_PAUSE: Duration = Duration::from_secs(60);
 
-/// Counts the connections of a node against its bounds. Shared by all shards, because
-/// SO_REUSEPORT spreads the connections of one address over them; touched at accept and close
-/// only. Cheap to clone.
+/// Enforces a node's connection limits. Shared by all shards, because SO_REUSEPORT spreads one
+/// address's connections across them. Accessed only on accept and close. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Admission(Arc<Inner>);
 
@@ -29,33 +28,34 @@ struct Inner {
     descriptors: Descriptors,
     total: AtomicUsize,
     by_address: Mutex<HashMap<IpAddr, usize>>,
-    /// When each refusal was told last.
+    /// When each kind of rejection was last logged.
     told: Mutex<HashMap<Refused, Instant>>,
 }
 
-/// How many connections one address may have. An IPv6 address counts by its /64, which is what one customer has.
+/// The per-address connection limit. IPv6 addresses are grouped by /64, the usual allocation for
+/// one customer.
 #[derive(Clone, Debug, Default)]
 pub struct PerAddress {
-    /// 0: no bound.
+    /// 0 means unlimited.
     pub max: usize,
-    /// Gateways: their connections count for whom they speak, when that is known.
+    /// Connections from these proxies count against the client address, once it is known.
     pub gateways: Option<Networks>,
 }
 
-/// How many descriptors of the process connections leave to everything else.
+/// Reserves file descriptors for uses other than connections.
 ///
-/// The system gives a new descriptor the lowest number that is free. So connections that keep below a
-/// number leave all above it, whatever else is open.
+/// The kernel allocates the lowest free descriptor. Keeping connections below a threshold therefore
+/// reserves all descriptors above it, whatever else is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Descriptors {
-    /// How many the process may have open ([`crate::raise_open_files`]).
+    /// The open file limit ([`crate::raise_open_files`]).
     pub limit: u64,
-    /// How many of them no connection takes.
+    /// Descriptors unavailable to connections.
     pub kept: u64,
 }
 
 impl Descriptors {
-    /// Connections may take all there are.
+    /// No descriptors are reserved.
     pub const ALL: Self = Self { limit: u64::MAX, kept: 0 };
 
     fn allow(self, fd: RawFd) -> bool {
@@ -63,16 +63,16 @@ impl Descriptors {
     }
 }
 
-/// Why a connection gets no place.
+/// The limit that rejected a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub(crate) enum Refused {
-    /// All places are taken.
+    /// The node's connection limit.
     #[error("{0} are open, as many as limits.connectionMax allows")]
     Total(usize),
-    /// All that one address may have.
+    /// The per-address limit.
     #[error("{0} of one address are open, as many as limits.connectionPerIpMax allows")]
     Address(usize),
-    /// All descriptors but those that are kept for others.
+    /// Only reserved descriptors remain.
     #[error(
         "this process may open {} files and keeps {} for its storage, other nodes and the log; raise \
          the limit (ulimit -n, LimitNOFILE= of a systemd unit, ulimits of a container) and start it again",
@@ -81,22 +81,22 @@ pub(crate) enum Refused {
     Descriptors(Descriptors),
 }
 
-/// A place that a connection holds; dropped with it.
+/// Counts one connection against the limits until dropped.
 #[derive(Debug)]
 pub(crate) struct Permit {
     inner: Arc<Inner>,
-    /// `None` when addresses are not counted, or this one is not known yet.
+    /// `None` if there is no per-address limit or the client address is not yet known.
     address: Option<Box<IpAddr>>,
 }
 
 impl Admission {
-    /// Bounds of a node; 0 means no bound.
+    /// A limit of 0 means unlimited.
     pub fn new(total_max: usize, per_address_max: usize) -> Self {
         let per_address = PerAddress { max: per_address_max, gateways: None };
         Self::within(Descriptors::ALL, total_max, per_address)
     }
 
-    /// The same for connections that leave some descriptors to others.
+    /// Like [`Self::new`], with a file descriptor reserve.
     pub fn within(descriptors: Descriptors, total_max: usize, per_address: PerAddress) -> Self {
         Self(Arc::new(Inner {
             total_max,
@@ -108,13 +108,12 @@ impl Admission {
         }))
     }
 
-    /// Connections that hold a place now.
+    /// The number of outstanding permits.
     pub fn count(&self) -> usize {
         self.0.total.load(Ordering::Relaxed)
     }
 
-    /// Takes a place for a connection, or `None` when a bound is reached: the log is told which, once
-    /// in a while.
+    /// Acquires a permit. At a limit, logs a rate-limited warning and returns `None`.
     pub(crate) fn admit(&self, socket: &impl AsRawFd, address: IpAddr) -> Option<Permit> {
         let taken = self.take(socket.as_raw_fd(), address);
         taken.map_err(|refused| self.0.tell(refused, address)).ok()
@@ -139,13 +138,13 @@ impl Admission {
 }
 
 impl Permit {
-    /// Whether its connection may have this descriptor.
+    /// Whether the connection may use this descriptor.
     pub(crate) fn allows(&self, fd: RawFd) -> bool {
         self.inner.descriptors.allow(fd)
     }
 
-    /// The gateway at the other end speaks for this address. Whether that may have one more connection; the log is told
-    /// if not.
+    /// Counts the connection against the client address reported by a proxy. Logs and returns
+    /// `false` if that address is at its limit.
     pub(crate) fn count_for(&mut self, client: IpAddr) -> bool {
         let counted = self.count(client);
         counted.map_err(|refused| self.inner.tell(refused, client)).is_ok()
@@ -181,7 +180,7 @@ impl Inner {
     }
 }
 
-/// The maps are whole after every statement that changes them.
+/// Ignores poisoning: the maps are consistent after every statement.
 fn lock<T>(map: &Mutex<T>) -> MutexGuard<'_, T> {
     map.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,8 +1,7 @@
-//! TLS of clients: what a node shows on its `wss` port.
+//! TLS configuration for client listeners such as `wss`.
 //!
-//! TLS 1.2 and 1.3, no client certificates, no ALPN. Sessions are resumed by tickets that only this
-//! process can read. The certificate can be replaced while the node runs; sessions that are open
-//! keep theirs.
+//! TLS 1.2 and 1.3, without client certificates or ALPN. Session tickets are valid only in this
+//! process. The certificate can be reloaded at runtime without affecting open sessions.
 
 use std::{
     fmt,
@@ -22,8 +21,8 @@ use crate::{
     server_key::certified,
 };
 
-/// A certificate with its key, shared by the shards of a node. Cheap to clone; a replacement counts
-/// for all clones.
+/// A certificate and key shared by a node's shards. Cheap to clone; a replacement applies to all
+/// clones.
 #[derive(Clone)]
 pub struct ClientTls(Arc<RwLock<Arc<ServerConfig>>>);
 
@@ -34,32 +33,32 @@ impl fmt::Debug for ClientTls {
 }
 
 impl ClientTls {
-    /// From a certificate with its chain and its private key.
+    /// Loads a certificate chain and its private key.
     ///
     /// # Errors
-    /// Which file is of no use, and why.
+    /// Names the invalid file and the reason.
     pub fn new(chain: PemFile<'_>, key: PemFile<'_>) -> Result<Self, TlsError> {
         Ok(Self(Arc::new(RwLock::new(config(chain, key)?))))
     }
 
-    /// Shows another certificate to connections that begin from now on.
+    /// Replaces the certificate for new connections.
     ///
     /// # Errors
-    /// As for [`ClientTls::new`]; then nothing changes.
+    /// See [`ClientTls::new`]. The previous certificate stays in use.
     pub fn replace(&self, chain: PemFile<'_>, key: PemFile<'_>) -> Result<(), TlsError> {
         let config = config(chain, key)?;
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = config;
         Ok(())
     }
 
-    /// The node's end of a new connection.
+    /// Creates the server side of a new session.
     pub(crate) fn session(&self) -> Result<Session, TlsFault> {
         let config = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
         Session::server(config)
     }
 }
 
-/// How a pair is made that everybody can use.
+/// Explains how to generate a widely supported key pair.
 const MAKE: &str = "this makes a pair that can be used: openssl req -x509 -newkey rsa:2048 -nodes \
                     -days 365 -subj /CN=im.example.com -addext subjectAltName=DNS:im.example.com \
                     -keyout node.key -out node.crt";
@@ -107,7 +106,7 @@ mod tests {
 
     use super::*;
 
-    /// One certificate for all cases: making one takes longer than a case.
+    /// Shared by all cases, because generating a certificate takes longer than a case.
     static SERVER: LazyLock<(ClientTls, CertificateDer<'static>)> = LazyLock::new(|| {
         let pair = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
         let (chain, key) = (pair.cert.pem(), pair.signing_key.serialize_pem());
@@ -128,8 +127,8 @@ mod tests {
         ClientConnection::new(Arc::new(config), ServerName::try_from("localhost").unwrap()).unwrap()
     }
 
-    /// What a client has to say until it has said `message`, given in `pieces` to a session, which may
-    /// find one byte changed on its way. What the session opened, and what it said against it.
+    /// Completes a handshake and sends `message` in chunks of the given sizes, optionally
+    /// corrupting one byte. Returns the server's plaintext and error.
     fn opened(
         version: &'static SupportedProtocolVersion,
         message: &[u8],
@@ -223,7 +222,7 @@ mod tests {
                 rest = later;
             }
             prop_assert!(session.is_handshaking());
-            // An alert at most: nobody makes the node say much.
+            // At most an alert, so there is no amplification.
             let mut out = Vec::new();
             session.pull(&mut out).unwrap();
             prop_assert!(out.len() < 100, "{} bytes", out.len());

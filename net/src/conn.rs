@@ -1,6 +1,7 @@
-//! The tasks of a client connection: one that reads, and one per burst of output.
+//! Client socket I/O: one read task per connection and one write task per burst of output.
 //!
-//! An idle connection holds no buffer. On io_uring it has no task either; on epoll its reader waits.
+//! An idle connection holds no buffer. On io_uring it has no task either; on epoll its reader stays
+//! parked.
 
 use std::{
     cell::Cell,
@@ -26,16 +27,16 @@ use crate::{
 const READ_COUNT_MAX: u32 = 4;
 /// On io_uring reads start before their sizes are known. One that follows a full buffer counts as this many.
 const FULL_READ_COST: usize = 4;
-/// Parts of handshakes in one turn, of all connections. A signature of RSA takes most of a
+/// TLS handshake steps per turn, across all connections. An RSA signature takes almost a
 /// millisecond.
 const HANDSHAKE_COUNT_MAX: u32 = 8;
 
-/// So many reads or sends in a turn are few: each is a system call then. The ring makes many cheaper, but has the runtime go
-/// round once more for them.
+/// Up to this many reads or sends per turn use direct system calls. The ring is cheaper for larger
+/// batches but costs an extra runtime iteration.
 const FEW: usize = 4;
 
-/// Tells whether few connections are read, by the last turn in which any was. All reads of a turn get the same answer:
-/// those that are faster would have a turn of their own, and cost more than they save.
+/// Estimates read load from the last turn that had reads. All reads of a turn take the same path:
+/// otherwise the faster ones would cause an extra turn, which costs more than they save.
 #[derive(Debug, Default)]
 pub(crate) struct Calm {
     turn: Cell<u64>,
@@ -44,7 +45,7 @@ pub(crate) struct Calm {
 }
 
 impl Calm {
-    /// A connection is read in this turn.
+    /// Records a read in this turn and returns whether load is low.
     fn read(&self, turn: u64) -> bool {
         if self.turn.replace(turn) != turn {
             self.is_calm.set(self.count.replace(0) <= FEW);
@@ -54,15 +55,15 @@ impl Calm {
     }
 }
 
-/// How a reader ends.
+/// The reason a reader stopped.
 enum End {
     /// The peer's FIN.
     Clean,
-    /// An error, or we cut it off.
+    /// An error or a local abort.
     Broken,
 }
 
-/// Reads a connection. Its task is never dropped: when the socket is shut down, a read finds the end.
+/// Reads a connection. The task is never cancelled; shutting the socket down makes it read EOF.
 pub(crate) struct Reader {
     handle: Handle,
     conn: ConnId,
@@ -72,7 +73,7 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// A connection has been opened.
+    /// Starts reading a new connection.
     pub(crate) fn start(handle: Handle, conn: ConnId, half: ReadHalf) {
         let Some(readiness) = &handle.0.readiness else {
             let mut reader = Self { handle, conn, half, was_full: false };
@@ -87,7 +88,7 @@ impl Reader {
         }
     }
 
-    /// On io_uring: reads until nothing is left, then leaves the connection to [`crate::readiness`] again.
+    /// On io_uring: drains the socket, then returns the connection to [`crate::readiness`].
     pub(crate) fn resume(handle: Handle, conn: ConnId, half: ReadHalf, mut ready: Ready) {
         let mut reader = Self { handle, conn, half, was_full: false };
         rt::spawn(async move {
@@ -107,10 +108,11 @@ impl Reader {
         self.handle.read_ended(self.conn, end);
     }
 
-    /// On io_uring: one read, into a buffer from the pool. A short read has drained the socket: no second one asks.
+    /// On io_uring: one read into a pooled buffer. A short read means the socket is drained.
     ///
-    /// Where many connections are read, it reads through the ring. That costs as much as a read that waits with a buffer of
-    /// its own, and 12 % less than a `recv` for each (echo of 128 B: 6.2 and 7.1 µs).
+    /// Under load the read goes through the ring. That costs the same as a pending read with a
+    /// dedicated buffer, and 12 % less than one `recv` per connection (128 B echo: 6.2 against 7.1
+    /// µs).
     async fn read_pooled(&mut self, ready: Ready) -> Option<End> {
         let shared = &*self.handle.0;
         let mut buffer = self.lend().await;
@@ -118,7 +120,7 @@ impl Reader {
         let (result, buffer) = if is_calm || ready != Ready::Surely {
             (sys::receive(&self.half, &mut buffer), buffer)
         } else {
-            // There are bytes, so this comes back with the next submission.
+            // Data is available, so this completes with the next submission.
             self.half.read(buffer).await
         };
         self.was_full = buffer.len() == buffer.capacity();
@@ -130,13 +132,13 @@ impl Reader {
         shared.pool.borrow_mut().give_back(buffer);
         if end.is_none() && !is_drained {
             shared.readiness.as_ref()?.keep(self.conn);
-            // A peer that sends without a pause must not keep the others waiting.
+            // Yield, so that a continuous sender cannot starve other connections.
             self.handle.pause().await;
         }
         end
     }
 
-    /// On epoll: a read that finds nothing waits, and needs the buffer only once there is something.
+    /// On epoll: a pending read uses the shared buffer only once data arrives.
     async fn read_shared(&mut self) -> End {
         let (mut turn, mut count) = (0, 0);
         loop {
@@ -158,7 +160,7 @@ impl Reader {
             if let Some(end) = end {
                 return end;
             }
-            // A peer that sends without a pause must not keep the others waiting.
+            // Yield, so that a continuous sender cannot starve other connections.
             let turn_now = self.handle.0.gate.turn();
             count = if turn == turn_now { count + 1 } else { 1 };
             turn = turn_now;
@@ -168,7 +170,7 @@ impl Reader {
         }
     }
 
-    /// A buffer to read into, once there is one and the next step has room.
+    /// Waits for a free read buffer and for room in the next step.
     async fn lend(&self) -> Vec<u8> {
         self.wait_for_handshake_slot().await;
         let mut ticket = Ticket::default();
@@ -180,7 +182,7 @@ impl Reader {
             if let Some(buffer) = pool.borrow_mut().try_lend() {
                 return buffer;
             }
-            // Nothing else wakes a task that reads: it stands in the queue once.
+            // Nothing else wakes a read task, so it is enqueued only once.
             let mut is_woken = false;
             poll_fn(|context| {
                 if mem::replace(&mut is_woken, true) {
@@ -205,7 +207,7 @@ impl Reader {
         }
     }
 
-    /// Takes the outcome of a read; `bytes` holds what came.
+    /// Handles the result of a read that received `bytes`.
     fn take_read(&self, result: &std::io::Result<usize>, bytes: &[u8]) -> Option<End> {
         match result {
             Ok(0) => Some(End::Clean),
@@ -232,7 +234,7 @@ impl Handle {
         poll
     }
 
-    /// Nothing more is read of a connection.
+    /// Handles the end of a connection's input.
     fn read_ended(&self, conn: ConnId, end: &End) {
         let now_ms = self.now().mono_ms;
         let is_clean = matches!(end, End::Clean);
@@ -240,12 +242,12 @@ impl Handle {
         if must_tell {
             self.push(Event::Closed { conn });
         } else {
-            // The driver settles the connection.
+            // The driver finishes closing the connection.
             self.0.notify.notify();
         }
     }
 
-    /// Takes one of the places for parts of handshakes in this turn.
+    /// Charges one handshake step to this turn's quota, if any is left.
     fn may_shake_hands(&self) -> bool {
         let turn = self.0.gate.turn();
         let (of, count) = self.0.handshakes.get();
@@ -255,7 +257,7 @@ impl Handle {
         may
     }
 
-    /// Hands bytes to the machine; those of a connection that is closing are thrown away.
+    /// Passes bytes to the state machine, or discards them if the connection is closing.
     fn take_bytes(&self, conn: ConnId, bytes: &[u8]) -> Option<End> {
         self.0.counters.reads.add(1);
         self.0.counters.bytes_in.add(bytes.len() as u64);
@@ -275,8 +277,8 @@ impl Handle {
         None
     }
 
-    /// Starts every send that can start: first what other nodes are to know, then what clients may
-    /// act upon. Returns how many wait in the ring.
+    /// Starts all ready sends, links first, so that peers learn of a change before clients can act
+    /// on it. Returns the number queued in the ring.
     pub(crate) fn flush(&self) -> usize {
         let mut is_behind_others = false;
         for flush in self.0.flushers.borrow().iter() {
@@ -297,9 +299,9 @@ impl Handle {
         count
     }
 
-    /// Sends what the kernel takes at once. Gives back what is left.
+    /// Sends without blocking and returns any remainder.
     fn send_now(&self, mut send: Send) -> Option<Send> {
-        // An error comes again, to whoever sends the rest.
+        // An error recurs when the remainder is sent, and is handled there.
         let size = sys::send(&send.write, &send.buffer).unwrap_or(0);
         self.count_send(size);
         if size < send.buffer.len() {
@@ -314,7 +316,7 @@ impl Handle {
         self.0.counters.bytes_out.add(size as u64);
     }
 
-    /// A buffer has left, or never will. Returns what has gathered meanwhile.
+    /// Completes a successful or failed send. Returns output queued in the meantime.
     fn sent(&self, conn: ConnId, write: WriteHalf, buffer: Vec<u8>, ok: bool) -> Option<Send> {
         let sent = self.0.conns.borrow_mut().sent(conn, write, buffer, ok);
         match sent {
@@ -327,7 +329,7 @@ impl Handle {
     }
 }
 
-/// Sends a buffer, then what has gathered meanwhile, until there is nothing.
+/// Sends a buffer, then any further output, until the queue is empty.
 async fn write(handle: Handle, mut send: Send) {
     loop {
         let count = |size| handle.count_send(size);
@@ -348,7 +350,7 @@ mod tests {
         let calm = Calm::default();
         let read = |turn, count| -> Vec<bool> { (0..count).map(|_| calm.read(turn)).collect() };
         assert_eq!(read(1, FEW), [true; FEW]);
-        // Many have come at once. They are taken as before, and the next ones are not.
+        // A burst changes the path only from the next turn on.
         assert_eq!(read(4, FEW + 1), [true; FEW + 1]);
         assert_eq!(read(5, 1), [false]);
         assert_eq!(read(9, 1), [true]);

@@ -1,15 +1,15 @@
-//! The table of a shard's client connections: places, output, states. No I/O in here; the tasks
-//! in [`crate::conn`] do it.
+//! A shard's client connection table: slab slots, output buffers and states. The tasks in
+//! [`crate::conn`] perform the I/O.
 //!
 //! ```text
 //!            Effect::Close, or the peer's FIN       output sent → FIN
-//!   Open ───────────────────────────────► Closing ─────────────────► (peer's FIN) ──► gone
-//!     │ output over its bound, send failed    │ time is up
-//!     └──────────────► Dead ◄─────────────────┘   shut down both ways; read and send end ──► gone
+//!   Open ───────────────────────────────► Closing ─────────────────► (peer's FIN) ──► removed
+//!     │ output over limit, or send failed     │ timeout
+//!     └──────────────► Dead ◄─────────────────┘   shutdown; read and send complete ──► removed
 //! ```
 //!
-//! A place is given to a new connection, with the next generation, when the end of the old one has been
-//! read and no send is under way.
+//! A slot is reused, with the next generation, once its connection has read EOF and has no send in
+//! flight.
 
 mod named;
 mod pause;
@@ -33,52 +33,52 @@ use crate::{
     sys::{self, Direction},
 };
 
-/// Places that a [`ConnId`] can name.
+/// Slab slots addressable by a [`ConnId`].
 const PLACE_COUNT_MAX: usize = 1 << 22;
-/// Generations that a [`ConnId`] can name.
+/// Generations representable in a [`ConnId`].
 const GENERATION_COUNT: u32 = 1 << 20;
 /// Overdue connections shut down per turn.
 const SWEEP_COUNT_MAX: u64 = 256;
-/// Buffers kept for reuse, and the largest one that is kept.
+/// Limits on the number and size of pooled buffers.
 const POOL_COUNT_MAX: usize = 1024;
 const POOL_SIZE_MAX: usize = 8 << 10;
 
-/// See the module's picture.
+/// See the state diagram in the module documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Bytes go both ways.
+    /// Readable and writable.
     Open,
-    /// No more bytes for the machine; what was written leaves, then FIN.
+    /// Input is discarded; queued output is sent, followed by FIN.
     Closing,
     /// Shut down both ways.
     Dead,
 }
 
 struct Conn {
-    /// `None` while a send is under way, and after FIN.
+    /// `None` while a send is in flight, and after FIN.
     write: Option<WriteHalf>,
-    /// The entry may outlive both halves, and be cut off then.
+    /// Allows an abort after both halves have been dropped.
     socket: Socket,
     phase: Phase,
-    /// Whether the machine may still write: until it closes, and once more when the peer does, for
-    /// the answers to what came before.
+    /// Whether the state machine may write: until it closes the connection, or for one more step
+    /// after the peer does, to respond to earlier input.
     is_writable: bool,
-    /// In the list of those with something to flush or to settle.
+    /// Whether the connection is listed for the next flush.
     dirty: bool,
-    /// Its end has not been read yet.
+    /// EOF has not been read yet.
     reading: bool,
-    /// What waits for the send under way to end.
+    /// Output queued behind the send in flight.
     output: Vec<u8>,
-    /// Bytes of the send under way; 0 while there is none.
+    /// Bytes in flight, or 0.
     sending_size: usize,
-    /// `None`: plain bytes.
+    /// `None` for plaintext.
     tls: Option<Box<Tls>>,
-    /// Its place among all connections.
+    /// Counts against the connection limits.
     permit: Permit,
 }
 
 impl Conn {
-    /// Whether the machine knows it.
+    /// Whether the state machine has received `Event::Opened`.
     fn is_known(&self) -> bool {
         !self.tls.as_ref().is_some_and(|tls| tls.is_handshaking())
     }
@@ -89,14 +89,13 @@ struct Place {
     conn: Option<Box<Conn>>,
 }
 
-/// What became of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Written {
-    /// It leaves with the next flush.
+    /// Sent by the next flush.
     Queued,
-    /// No such connection any more.
+    /// The connection is closed.
     Gone,
-    /// The output was over its bound: the connection has been cut off.
+    /// The output limit was exceeded and the connection was aborted.
     TooSlow,
 }
 
@@ -107,15 +106,15 @@ pub(crate) struct Send {
     pub(crate) buffer: Vec<u8>,
 }
 
-/// What a finished send leaves to do.
+/// The next action after a send completes.
 pub(crate) enum Sent {
-    /// More came meanwhile.
+    /// More output was queued.
     Again(WriteHalf, Vec<u8>),
-    /// Nothing.
+    /// No output remains.
     Done,
-    /// The driver must settle the connection.
+    /// The driver must finish closing the connection.
     Closing,
-    /// The connection is broken and the machine does not know yet.
+    /// The connection failed and the state machine must be notified.
     Broken,
 }
 
@@ -124,11 +123,11 @@ pub(crate) struct Conns {
     places: Vec<Place>,
     free: Vec<u32>,
     dirty: Vec<ConnId>,
-    /// Deadlines of closing connections, ascending because all have the same time.
+    /// Deadlines of closing connections, ascending because all use the same timeout.
     closing: VecDeque<(u64, ConnId)>,
-    /// Deadlines of handshakes, ascending; some are over already.
+    /// Handshake deadlines, ascending. May include completed handshakes.
     handshakes: VecDeque<(u64, ConnId)>,
-    /// Handshakes under way.
+    /// Handshakes in progress.
     handshake_count: usize,
     /// Paused connections, with the reader if it is waiting.
     paused: Map<ConnId, Option<Waker>>,
@@ -165,12 +164,12 @@ impl Conns {
         self.open_count
     }
 
-    /// Bytes that wait for all connections.
+    /// Queued bytes across all connections.
     pub(crate) fn output_size(&self) -> usize {
         self.output_size
     }
 
-    /// Takes a connection in. `None` when the table is full.
+    /// Adds a connection. Returns `None` if the table is full.
     pub(crate) fn insert(
         &mut self,
         write: WriteHalf,
@@ -187,7 +186,7 @@ impl Conns {
             None => return None,
         };
         let place = self.places.get_mut(usize::try_from(number).ok()?)?;
-        // Generation 0 is left out, so that no id is 0.
+        // Skip generation 0, so that no ID is 0.
         place.generation = (place.generation + 1) % GENERATION_COUNT;
         place.generation = place.generation.max(1);
         place.conn = Some(Box::new(Conn {
@@ -268,7 +267,7 @@ impl Conns {
         written
     }
 
-    /// Ends a connection from our side: output, FIN, gone.
+    /// Closes gracefully: sends queued output, then FIN.
     pub(crate) fn close(&mut self, id: ConnId, now_ms: u64) {
         self.begin_close(id, now_ms);
         if let Some(conn) = self.get(id) {
@@ -289,7 +288,7 @@ impl Conns {
         }
     }
 
-    /// Cuts a connection off. Its next read and its send fail.
+    /// Aborts a connection. Its next read and its pending send fail.
     pub(crate) fn kill(&mut self, id: ConnId) {
         let Some(conn) = self.get(id) else {
             return;
@@ -305,8 +304,8 @@ impl Conns {
         self.uncount(id);
     }
 
-    /// The reader has ended: at the peer's FIN (`clean`) or with an error. Whether the machine
-    /// must be told.
+    /// Handles the peer's FIN (`clean`) or a read error. Returns whether to notify the state
+    /// machine.
     pub(crate) fn read_ended(&mut self, id: ConnId, clean: bool, now_ms: u64) -> bool {
         let Some(conn) = self.get(id) else {
             return false;
@@ -322,7 +321,7 @@ impl Conns {
         was_open
     }
 
-    /// A send has ended.
+    /// Handles a completed send.
     pub(crate) fn sent(
         &mut self,
         id: ConnId,
@@ -351,7 +350,7 @@ impl Conns {
         self.count_output(self.output_size - done);
         self.recycle(buffer);
         if ok {
-            // Not settled here: the machine may have bytes of this connection still to answer.
+            // Do not finish closing here: the state machine may still respond to earlier input.
             if was_open {
                 return Sent::Done;
             }
@@ -362,7 +361,7 @@ impl Conns {
         if was_open && is_known { Sent::Broken } else { Sent::Closing }
     }
 
-    /// Hands out every send that can start, and settles what is closing.
+    /// Passes every ready send to `start` and advances closing connections.
     pub(crate) fn flush(&mut self, mut start: impl FnMut(Send)) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for id in dirty.drain(..) {
@@ -383,12 +382,12 @@ impl Conns {
                 self.settle(id);
             }
         }
-        // Keep the list's memory. Nothing was added meanwhile.
+        // Reuse the allocation. Nothing was added during the loop.
         self.dirty = dirty;
     }
 
-    /// Sends FIN when the output of a closing connection has left, and forgets a connection that
-    /// is neither read nor written any more.
+    /// Sends FIN once a closing connection's output is flushed, and removes the connection once
+    /// both directions have finished.
     fn settle(&mut self, id: ConnId) {
         let Some(conn) = self.get(id) else {
             return;
@@ -408,7 +407,7 @@ impl Conns {
         }
     }
 
-    /// When [`Conns::sweep`] must be called next.
+    /// When [`ConnTable::sweep`] is next due.
     pub(crate) fn deadline(&self) -> Option<u64> {
         let fronts = [self.closing.front(), self.handshakes.front()];
         fronts
@@ -419,7 +418,8 @@ impl Conns {
             .min()
     }
 
-    /// Cuts off what has been closing, or shaking hands, for too long. Returns how many were closing.
+    /// Aborts connections whose close or handshake has timed out. Returns the number of close
+    /// timeouts.
     pub(crate) fn sweep(&mut self, now_ms: u64) -> u64 {
         let mut count = 0;
         while let Some(&(_, id)) = self.handshakes.front().filter(|(at, _)| *at <= now_ms) {
@@ -439,7 +439,7 @@ impl Conns {
         count
     }
 
-    /// Every connection.
+    /// The IDs of all connections.
     pub(crate) fn ids(&self) -> Vec<ConnId> {
         self.places
             .iter()
@@ -449,7 +449,7 @@ impl Conns {
             .collect()
     }
 
-    /// Keeps the memory of a buffer, within bounds.
+    /// Returns a buffer to the pool, within the pool's limits.
     fn recycle(&mut self, mut buffer: Vec<u8>) {
         if (1..=POOL_SIZE_MAX).contains(&buffer.capacity()) && self.pool.len() < POOL_COUNT_MAX {
             buffer.clear();
@@ -481,7 +481,7 @@ mod tests {
     use super::*;
     use crate::{admission::Admission, probe::DriverKind, ring::Ring, rt};
 
-    /// The system gives a closed descriptor's number to whoever asks next, on any thread.
+    /// The kernel may reuse a closed descriptor immediately, on any thread.
     #[test]
     fn a_reset_after_our_fin_cuts_nobody_else_off() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,7 +1,7 @@
-//! What a shard counts about its I/O.
+//! Per-shard I/O counters.
 //!
-//! Each counter is written by one thread, so adding is a load, an add and a store without a lock
-//! prefix: as cheap as a `Cell`, and readable from the shard that renders the metrics.
+//! Each counter has one writer thread, so an increment needs no lock prefix. It is as cheap as a
+//! `Cell`, yet readable by the shard that renders the metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -14,17 +14,17 @@ impl Counter {
         self.0.load(Relaxed)
     }
 
-    /// Adds. Only the thread of the shard may call this: additions of two threads may get lost.
+    /// Only the shard's thread may call this: concurrent increments can be lost.
     pub(crate) fn add(&self, count: u64) {
         self.0.store(self.0.load(Relaxed).wrapping_add(count), Relaxed);
     }
 
-    /// Takes away, for gauges. As for [`Counter::add`].
+    /// Decrements a gauge. The restriction of [`Counter::add`] applies.
     pub(crate) fn sub(&self, count: u64) {
         self.0.store(self.0.load(Relaxed).wrapping_sub(count), Relaxed);
     }
 
-    /// Sets, for gauges.
+    /// Sets a gauge.
     pub(crate) fn set(&self, value: u64) {
         self.0.store(value, Relaxed);
     }
@@ -73,36 +73,35 @@ impl TurnDurations {
     }
 }
 
-/// Counters of one shard, since the start; those called gauges stand for now.
+/// One shard's counters. Cumulative since startup unless marked as gauges.
 #[derive(Debug, Default)]
 pub struct Counters {
     pub accepted: Counter,
-    /// Connections refused at accept, because a bound was reached.
+    /// Connections rejected by a connection limit.
     pub refused: Counter,
     /// Accepts that failed (out of descriptors or memory).
     pub accept_errors: Counter,
     /// Gauge: client connections open.
     pub open: Counter,
-    /// Connections closed because their output passed its bound.
+    /// Connections closed for exceeding an output limit.
     pub closed_slow: Counter,
-    /// Connections whose output did not leave, or whose peer did not close, in the time allowed
-    /// after a close.
+    /// Connections whose graceful close timed out.
     pub closed_late: Counter,
-    /// TLS handshakes that took too long, or were too many.
+    /// TLS handshakes aborted by the timeout or the concurrency limit.
     pub handshakes_cut: Counter,
     /// Bytes read from clients.
     pub bytes_in: Counter,
     /// Bytes sent to clients.
     pub bytes_out: Counter,
-    /// Reads from clients that brought bytes.
+    /// Client reads that returned data.
     pub reads: Counter,
-    /// Times that clients were left alone for a moment, so that what they send gathers.
+    /// Pauses taken to coalesce client reads.
     pub pauses: Counter,
-    /// Sends to clients: `Write` effects divided by this is what coalescing saves.
+    /// Sends to clients. `writes / sends` is the coalescing ratio.
     pub sends: Counter,
     /// `Write` effects.
     pub writes: Counter,
-    /// Gauge: bytes that wait for clients.
+    /// Gauge: bytes queued for clients.
     pub output_size: Counter,
     /// Turns of the driver.
     pub turns: Counter,
@@ -114,7 +113,7 @@ pub struct Counters {
     pub wakeups: Counter,
     /// Envelopes sent to other shards.
     pub envelopes_out: Counter,
-    /// Envelopes taken from other shards.
+    /// Envelopes received from other shards.
     pub envelopes_in: Counter,
     /// Turns in which a ring was full, so that envelopes stayed with their sender.
     pub ring_full: Counter,
@@ -122,28 +121,28 @@ pub struct Counters {
     /// Gauge: HTTP connections open.
     pub http_open: Counter,
     pub http_requests: Counter,
-    /// Gauge: links to shards of other nodes that are open, dialled by this shard.
+    /// Gauge: open outgoing links.
     pub links_open: Counter,
-    /// Gauge: links of other nodes' shards to this one.
+    /// Gauge: open incoming links.
     pub links_accepted: Counter,
-    /// Links that this shard refused.
+    /// Links rejected by this shard.
     pub link_refusals: Counter,
     /// Bytes read from links.
     pub link_bytes_in: Counter,
     /// Bytes sent on links.
     pub link_bytes_out: Counter,
-    /// Gauge: bytes that wait on links.
+    /// Gauge: bytes queued on links.
     pub link_output_size: Counter,
     /// Frames read from links, of any kind.
     pub link_frames_in: Counter,
     /// Frames queued for links, of any kind.
     pub link_frames_out: Counter,
-    /// Of the frames read, Raft's: requests and responses.
+    /// Raft requests and responses read.
     pub link_raft_frames_in: Counter,
-    /// Of the frames queued, Raft's.
+    /// Raft requests and responses queued.
     pub link_raft_frames_out: Counter,
-    /// Bytes of the bodies of Raft's frames that were read.
+    /// Body bytes of Raft frames read.
     pub link_raft_bytes_in: Counter,
-    /// Bytes of the bodies of Raft's frames that were queued.
+    /// Body bytes of Raft frames queued.
     pub link_raft_bytes_out: Counter,
 }

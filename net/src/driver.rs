@@ -1,18 +1,18 @@
-//! The loop of a shard: gather, step, perform.
+//! The shard's event loop: collect events, step the state machine, perform effects.
 //!
 //! ```text
 //!   readers, accepts, HTTP handlers ─┐                       ┌─► Write, Close ─► conns ─► sends
 //!   rings from other shards ─────────┼─► inbox ─► step ─► outbox ─► Send ─► rings, one wake-up each
-//!   lanes and other threads ─────────┤                       ├─► Reply ─► Handle::request
-//!   wake_at ─────────────────────────┘                       └─► the rest ─► Executor
+//!   storage and other threads ───────┤                       ├─► Reply ─► Handle::request
+//!   wake_at ─────────────────────────┘                       └─► others ─► Executor
 //! ```
 //!
-//! Tasks put events into the inbox and notify the driver, which is one task among them: it runs
-//! after all that were ready before it, so that a step sees what has gathered meanwhile. Every
-//! source is bounded per turn, and after each turn the others run. When there is work left, the
-//! driver comes back through a second task, and every few turns, after half a millisecond of work or some sends,
-//! through an eventfd, which lets the run queue run empty: only then does monoio serve sockets, timers and
-//! foreign wakers.
+//! Tasks push events into the inbox and notify the driver. The driver is an ordinary task that runs
+//! after those already runnable, so each step processes a batch. Every source has a per-turn limit,
+//! and the driver yields after each turn. If work remains, a relay task reschedules it. After
+//! several turns, several sends or half a millisecond of work it yields through an eventfd instead.
+//! That empties the run queue, and only then does monoio poll sockets, timers and cross-thread
+//! wakers.
 
 use std::{
     future::{Future, poll_fn},
@@ -38,37 +38,38 @@ use crate::{
     stop::Stop,
 };
 
-/// Turns, and time without a rest, after which the run queue is made to run empty.
+/// Limits on turns and busy time before the run queue is emptied.
 const TURN_COUNT_MAX: u32 = 64;
 const BUSY_MAX: Duration = Duration::from_micros(500);
-/// Sends after which it is, too: they wait in the ring until then, and cost the kernel more than the turn.
+/// The same limit for sends, which wait in the ring until then and cost the kernel more than the
+/// turn.
 const SEND_COUNT_MAX: usize = 32;
 /// How far timers, and with them the pings of links, may fall behind on a busy shard.
 const TIMER_LAG_MAX: Duration = Duration::from_millis(20);
-/// How soon a full ring is tried again, and a drain looked at, in milliseconds.
+/// Intervals for retrying a full ring and for checking drain progress.
 const RETRY_MS: u64 = 1;
 const DRAIN_CHECK_MS: u64 = 10;
-/// How often a busy shard looks into its sources though nobody woke it, in milliseconds.
+/// How often a busy shard polls its sources without a wake-up.
 const LOOK_MS: u64 = 10;
-/// Memory that the inbox and outbox keep when they are empty, in bytes.
+/// Byte capacity retained by an empty inbox or outbox.
 const KEEP_SIZE_MAX: usize = 8 << 20;
-/// Events and effects for which they keep room after a burst of many more.
+/// Event and effect capacity retained after a burst.
 const KEEP_COUNT: usize = 1024;
 
-/// The rules that a driver turns: for real the core's shard.
+/// The state machine run by a driver; in production, the core's shard.
 ///
-/// `step` takes every event of the inbox (the driver clears it afterwards) and does a bounded
-/// amount of work; what is left over is announced by [`Stepped::more`].
+/// `step` consumes every inbox event (the driver then clears the inbox) and does bounded work. It
+/// reports remaining work through [`Stepped::more`].
 pub trait Machine {
-    /// One pure turn.
+    /// Runs one step without I/O.
     fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped;
 
-    /// Whether nothing waits in the machine; a drain goes on until then.
+    /// Whether no work is pending. A drain waits for this.
     fn is_idle(&self) -> bool {
         true
     }
 
-    /// What waits, in a line for the log, if a drain's time is over before it is idle.
+    /// Describes pending work for the log if the drain times out.
     fn unfinished(&self) -> String {
         String::new()
     }
@@ -80,28 +81,28 @@ impl<F: FnMut(Now, &mut Inbox, &mut Outbox) -> Stepped> Machine for F {
     }
 }
 
-/// Turns a machine on the thread of its shard.
+/// Runs a state machine on its shard's thread.
 pub struct Driver<M, E> {
     machine: M,
     executor: E,
     handle: Handle,
     mesh: Mesh,
     stop: Stop,
-    /// The inbox of the step under way; the other one gathers meanwhile.
+    /// The inbox of the current step. New events go to the shared inbox.
     inbox: Inbox,
     outbox: Outbox,
     stepped: Stepped,
     timer: Timer,
     yielder: Yielder,
     drain: Option<Drain>,
-    /// When the sources are looked into, whether there is news or not.
+    /// When the sources are next polled unconditionally.
     look_at_ms: u64,
 }
 
-/// How far a drain is.
+/// Drain progress.
 struct Drain {
     deadline_ms: u64,
-    /// Since when nothing happens, if so.
+    /// When the shard became idle, if it is idle.
     quiet_ms: Option<u64>,
 }
 
@@ -126,8 +127,8 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         })
     }
 
-    /// Runs until a drain ([`Stop::drain`]) is finished or its time is over, then gives machine
-    /// and executor back. When it returns, every client connection is closed.
+    /// Runs until a drain ([`Stop::drain`]) completes or times out, then returns the state machine
+    /// and executor. All client connections are closed by then.
     pub async fn run(mut self) -> (M, E) {
         loop {
             self.gather().await;
@@ -159,8 +160,8 @@ impl<M: Machine, E: Executor> Driver<M, E> {
             parking.awake();
             let has_rested = self.yielder.let_others_run().await;
             if has_rested && self.stepped.more {
-                // Between parts of a large task the others get further: reads that have begun end, and what the log
-                // has written is committed.
+                // Let other work progress between slices of a large task: pending reads complete
+                // and written log entries commit.
                 self.take_in();
                 self.yielder.run_empty().await;
             }
@@ -174,7 +175,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         self.take_in();
     }
 
-    /// Takes a bounded amount from the rings and the sources. Whether something is left.
+    /// Takes a bounded batch from the rings and sources. Returns whether more remains.
     fn take_in(&mut self) -> bool {
         let mut inbox = self.handle.0.inbox.borrow_mut();
         let taken = self.mesh.take(|envelope| inbox.events.push(Event::Envelope(envelope)));
@@ -183,7 +184,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         self.handle.drain_sources()
     }
 
-    /// When the driver must have a turn even if nothing happens.
+    /// The deadline for the next turn if no event arrives.
     fn deadline(&self) -> Option<u64> {
         let now_ms = || self.handle.now().mono_ms;
         let closing = self.handle.0.conns.borrow().deadline();
@@ -286,7 +287,8 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         shrink(&mut self.outbox.bytes);
     }
 
-    /// An envelope that no ring takes: for this shard itself, or a mistake of ours.
+    /// Handles an envelope without a ring: it is addressed to this shard or, through a bug, to an
+    /// unknown one.
     fn come_back(
         &mut self,
         to: jindou_core::id::ShardId,
@@ -319,8 +321,8 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         });
     }
 
-    /// Whether the drain is over: every shard of the node has been quiet, one of them for a while,
-    /// or the time is up.
+    /// Whether the drain has finished: all shards are idle, one of them for `quiet_ms`, or the
+    /// drain timed out.
     fn is_drained(&mut self, now: Now) -> bool {
         let Some(drain) = &mut self.drain else {
             return false;
@@ -353,8 +355,8 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         self.stop.is_over()
     }
 
-    /// Closes what is still open: what was written leaves, then FIN, and a moment for the peers to
-    /// close first.
+    /// Closes the remaining connections: flushes output, sends FIN and waits briefly for the peers
+    /// to close.
     async fn end(&mut self) {
         let shared = &self.handle.0;
         let begin_ms = self.handle.now().mono_ms;
@@ -378,35 +380,35 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         for id in ids {
             shared.conns.borrow_mut().kill(id);
         }
-        // Let the tasks of the dead notice.
+        // Let the tasks of aborted connections finish.
         self.yielder.run_empty().await;
         self.handle.flush();
         shared.inbox.borrow_mut().clear();
-        // They hold ends of queues, and whoever is at the other end must notice.
+        // Drop the queue endpoints, so that other threads see the disconnect.
         shared.sources.borrow_mut().clear();
         shared.flushers.borrow_mut().clear();
     }
 }
 
-/// How long the end of a driver waits for output and for peers.
+/// How long a stopping driver waits for output to flush and peers to close.
 const END_MS: u64 = 500;
 
-/// Gives memory back after a burst.
+/// Releases memory after a burst.
 fn shrink(bytes: &mut Vec<u8>) {
     if bytes.capacity() > KEEP_SIZE_MAX {
         bytes.shrink_to(KEEP_SIZE_MAX / 2);
     }
 }
 
-/// Gives back the room that a moment has left in which all connections spoke, at the next calm turn.
+/// Releases the capacity left by a burst, on the next small turn.
 fn fit<T>(items: &mut Vec<T>) {
     if items.len() <= KEEP_COUNT && items.capacity() > 4 * KEEP_COUNT {
         items.shrink_to(KEEP_COUNT);
     }
 }
 
-/// One timer, set to the earliest deadline. A later one does not move it: coming early is cheaper
-/// than moving it every turn.
+/// A single timer for the earliest deadline. It is never postponed: firing early is cheaper than
+/// rearming every turn.
 #[derive(Default)]
 struct Timer {
     sleep: Option<Pin<Box<Sleep>>>,
@@ -429,7 +431,7 @@ impl Timer {
         }
     }
 
-    /// Waits for a notification or the timer. Whether neither had come before.
+    /// Waits for a notification or the timer. Returns whether it had to suspend.
     async fn wait(&mut self, notify: &Notify) -> bool {
         let mut has_waited = false;
         poll_fn(|context| {
@@ -449,16 +451,16 @@ impl Timer {
     }
 }
 
-/// Lets other tasks run without waking the own one.
+/// Yields to other tasks without a self-wake.
 struct Yielder {
     handle: Handle,
-    /// Rung by the task that reads the eventfd.
+    /// Notified by the task that reads the eventfd.
     rung: Rc<Notify>,
-    /// Asks the second task to notify the driver.
+    /// Triggers the relay task, which notifies the driver.
     relay: Rc<Notify>,
-    /// Turns since the run queue was empty, and since when there has always been something to do.
+    /// Turns since the run queue was last empty.
     count: u32,
-    /// Sends begun since the run queue was last made to run empty.
+    /// Sends started since the run queue was last emptied.
     send_count: usize,
     busy_since: Instant,
 }
@@ -474,7 +476,7 @@ impl Yielder {
         Ok(Self { handle: handle.clone(), rung, relay, count: 0, send_count: 0, busy_since })
     }
 
-    /// Whether the run queue should run empty now. Counts a turn.
+    /// Counts a turn and returns whether the run queue should be emptied.
     fn is_due(&mut self) -> bool {
         self.count += 1;
         if self.busy_since.elapsed() >= BUSY_MAX {
@@ -483,7 +485,7 @@ impl Yielder {
         self.count >= TURN_COUNT_MAX
     }
 
-    /// Returns whether the run queue was made to run empty.
+    /// Returns whether the run queue was emptied.
     async fn let_others_run(&mut self) -> bool {
         let must_rest = self.count >= TURN_COUNT_MAX || self.send_count >= SEND_COUNT_MAX;
         if must_rest {
@@ -496,14 +498,15 @@ impl Yielder {
         must_rest
     }
 
-    /// Waits until the run queue was empty once.
+    /// Waits until the run queue has been empty.
     async fn run_empty(&mut self) {
         (self.count, self.send_count) = (0, 0);
         self.rung.clear();
         self.handle.waker().0.event.write();
         self.rung.wait().await;
-        // monoio also polls I/O while tasks are runnable, so the eventfd does not prove that timers were served. A deadline
-        // in the past does: it is ready at once unless the timer wheel is behind it.
+        // monoio also polls I/O while tasks are runnable, so the eventfd does not prove that timers
+        // were served. A deadline in the past does: it is ready immediately unless the timer wheel
+        // lags behind it.
         if let Some(past) = Instant::now().checked_sub(TIMER_LAG_MAX) {
             monoio::time::sleep_until(past.into()).await;
         }
@@ -512,18 +515,18 @@ impl Yielder {
     }
 }
 
-/// Turns wake-ups of other threads into notifications of the driver.
+/// Forwards cross-thread wake-ups to the driver.
 async fn listen_for_bell(handle: Handle, event: EventStream, rung: Rc<Notify>) {
     while event.readable().await.is_ok() {
         handle.0.waker.0.event.clear();
         rung.notify();
         handle.0.notify.notify();
     }
-    // The driver would sleep for ever: an eventfd of ours cannot fail.
+    // The eventfd cannot fail. If it did, the driver would sleep forever.
     panic!("the wake-up descriptor failed");
 }
 
-/// The way back to the driver from behind all tasks that are ready.
+/// Reschedules the driver behind all runnable tasks.
 async fn send_back(handle: Handle, relay: Rc<Notify>) {
     loop {
         relay.wait().await;

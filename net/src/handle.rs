@@ -1,4 +1,4 @@
-//! What the tasks of a shard's thread share: the inbox, the connections, the callers that wait.
+//! State shared by the tasks on a shard's thread: the inbox, connections and pending requests.
 
 use std::{
     cell::{Cell, RefCell},
@@ -35,15 +35,15 @@ use crate::{
     wake::ShardWaker,
 };
 
-/// The size of the buffers into which connections read: what one read takes at most.
+/// The read buffer size, which limits a single read.
 const READ_SIZE: usize = 16 << 10;
-/// Reads under way at most. When all clients send at once, a buffer for each would take more memory than they do.
+/// Maximum concurrent reads. When all clients send at once, one buffer each would use more memory
+/// than the connections themselves.
 const READ_BUFFER_COUNT_MAX: usize = 512;
 
-/// Takes what another thread has put into a queue. Returns whether something is left.
+/// Drains a queue filled by another thread. Returns whether items remain.
 type Source = Box<dyn FnMut(&Handle) -> bool>;
-/// Starts the sends of what gathered outside of the table of connections. Returns whether
-/// something of it is still to leave.
+/// Flushes output queued outside the connection table. Returns whether any is still unsent.
 type Flusher = Box<dyn Fn() -> bool>;
 
 pub(crate) struct Shared {
@@ -67,11 +67,10 @@ pub(crate) struct Shared {
     pub(crate) pool: RefCell<BufferPool>,
     /// Whether a listener with TLS is open.
     pub(crate) has_tls: Cell<bool>,
-    /// Parts of handshakes: in which turn, and how many so far.
+    /// A turn and its number of TLS handshake steps so far.
     pub(crate) handshakes: Cell<(u64, u32)>,
-    /// Whether few connections are read.
     pub(crate) calm: Calm,
-    /// Room for sends that are being started.
+    /// Scratch space for sends being started.
     pub(crate) sends: RefCell<Vec<Send>>,
     draining: Draining,
     holds: Cell<usize>,
@@ -86,7 +85,6 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// The time.
     pub fn now(&self) -> Now {
         let unix = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let mono = self.origin.elapsed();
@@ -98,7 +96,7 @@ impl Clock {
     }
 }
 
-/// Whether the drain has begun, and who wants to know.
+/// Whether the drain has started, and the tasks waiting for it.
 #[derive(Default)]
 struct Draining {
     has_begun: Cell<bool>,
@@ -169,7 +167,6 @@ impl Handle {
         self.0.shard
     }
 
-    /// What the shard has counted.
     pub fn counters(&self) -> &Arc<Counters> {
         &self.0.counters
     }
@@ -179,12 +176,12 @@ impl Handle {
         self.0.waker.clone()
     }
 
-    /// The clock that steps are given.
+    /// The clock passed to each step.
     pub fn clock(&self) -> Clock {
         self.0.clock
     }
 
-    /// The time, on that clock.
+    /// The current time on [`Self::clock`].
     pub fn now(&self) -> Now {
         self.0.clock.now()
     }
@@ -194,16 +191,16 @@ impl Handle {
         self.0.clock.origin + std::time::Duration::from_millis(mono_ms)
     }
 
-    /// Puts an event into the inbox. The next step sees it, together with all that has gathered.
-    /// May be called at any time, from an executor or a source too.
+    /// Queues an event for the next step. May be called at any time, including from an executor or
+    /// a source.
     pub fn push(&self, event: Event) {
         self.0.inbox.borrow_mut().events.push(event);
         self.0.notify.notify();
     }
 
-    /// Asks the shard, or through it any shard. The reply comes when the shard gives one
-    /// ([`jindou_core::effect::Effect::Reply`]): `Settings::request_ms` is its time-out. Dropping
-    /// the future forgets the reply; the request may still take effect.
+    /// Sends a request to this shard, or through it to any other. Resolves on
+    /// [`jindou_core::effect::Effect::Reply`]; the timeout is `Settings::request_ms`. Dropping the
+    /// future discards the reply, but the request may still take effect.
     pub fn request(&self, to: Target, request: Request) -> impl Future<Output = Reply> + use<> {
         let token = {
             let mut callers = self.0.callers.borrow_mut();
@@ -216,7 +213,7 @@ impl Handle {
         PendingReply { handle: self.clone(), token }
     }
 
-    /// Gives a caller of [`Handle::request`] its reply. One that has gone away wants none.
+    /// Delivers the reply to a [`Handle::request`], unless its future was dropped.
     pub(crate) fn answer(&self, token: RequestToken, reply: Reply) {
         let mut callers = self.0.callers.borrow_mut();
         let Some(caller) = callers.waiting.get_mut(&token.0) else {
@@ -229,29 +226,30 @@ impl Handle {
         }
     }
 
-    /// Waits until the shard has had a turn: others are served meanwhile.
+    /// Yields until the shard has run a turn.
     pub async fn pause(&self) {
         let turn = self.0.gate.turn();
         self.0.notify.notify();
         self.0.gate.begin(turn).await;
     }
 
-    /// Adds a queue that other threads fill and this one drains: `drain` is called after every wake-up, takes a
-    /// bounded amount, and returns whether something is left. Whoever fills the queue calls
-    /// [`ShardWaker::wake`] afterwards, once per batch. What is not worth a wake-up is found within 10 ms of work.
+    /// Registers a queue filled by other threads. `drain` is called after every wake-up, takes a
+    /// bounded batch and returns whether items remain. Producers call [`ShardWaker::wake`] once per
+    /// batch. Items queued without a wake-up are found within 10 ms of work.
     pub fn add_source(&self, drain: impl FnMut(&Handle) -> bool + 'static) {
         self.0.sources.borrow_mut().push(Box::new(drain));
         self.0.waker.0.parking.add_news();
         self.0.notify.notify();
     }
 
-    /// Keeps a drain from finishing while it lives: work is under way that ends by itself.
+    /// Prevents a drain from completing until the guard is dropped. Use it for in-flight work that
+    /// finishes by itself.
     pub fn hold(&self) -> Hold {
         self.0.holds.set(self.0.holds.get() + 1);
         Hold(self.clone())
     }
 
-    /// The drain begins.
+    /// Marks the shard as draining and wakes the waiters.
     pub(crate) fn begin_drain(&self) {
         self.0.draining.has_begun.set(true);
         for (_, waker) in self.0.draining.waiting.take() {
@@ -264,30 +262,30 @@ impl Handle {
         self.0.draining.has_begun.get()
     }
 
-    /// Ends when the drain begins.
+    /// Resolves when the drain starts.
     pub(crate) fn drain_begun(&self) -> DrainBegun {
         let number = &self.0.draining.number_next;
         number.set(number.get() + 1);
         DrainBegun { handle: self.clone(), number: number.get(), waker: None }
     }
 
-    /// Whether nothing waits: no caller, no hold.
+    /// Whether there are no pending requests or drain guards.
     pub(crate) fn is_idle(&self) -> bool {
         self.0.holds.get() == 0 && self.0.callers.borrow().waiting.is_empty()
     }
 
-    /// How many wait, for the log.
+    /// Describes pending work for the log.
     pub(crate) fn waiting(&self) -> String {
         let callers = self.0.callers.borrow().waiting.len();
         format!("{} holds, {callers} callers", self.0.holds.get())
     }
 
-    /// Drains every source once if there may be something. Returns whether something is left.
+    /// Drains each source once if work was signalled. Returns whether items remain.
     pub(crate) fn drain_sources(&self) -> bool {
         if !self.0.waker.0.parking.take_news() {
             return false;
         }
-        // Out of the cell while they run, so that a source may add another.
+        // Moved out of the cell, so that a source can register another.
         let mut sources = std::mem::take(&mut *self.0.sources.borrow_mut());
         let mut is_more = false;
         for source in &mut sources {
@@ -319,7 +317,7 @@ impl Drop for Hold {
 pub(crate) struct DrainBegun {
     handle: Handle,
     number: u64,
-    /// Whom it has told to wake.
+    /// The registered waker.
     waker: Option<Waker>,
 }
 

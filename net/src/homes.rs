@@ -1,7 +1,7 @@
-//! A TCP connection goes to the shard of its user before anything is read from it (decision 0005).
+//! Moves a TCP connection to its user's shard before the first read (decision 0005).
 //!
-//! The shard that has accepted it looks at its first bytes and leaves them in the socket. Where they do not tell, or do not
-//! come in time, the connection stays: any shard can serve it.
+//! The accepting shard peeks at the first bytes. If they are inconclusive or late, the connection
+//! stays: any shard can serve it.
 
 use std::{
     fmt,
@@ -17,14 +17,14 @@ use monoio::{net::TcpStream, time::timeout};
 
 use crate::{admission::Permit, handle::Handle, listener::Admitted, sys, wake::ShardWaker};
 
-/// Bytes that are looked at: a CONNECT with a large JWT.
+/// Bytes to peek at; enough for a CONNECT with a large JWT.
 const PEEK_SIZE: usize = 4096;
 /// Connections that a shard takes over in a turn.
 const TAKE_COUNT_MAX: usize = 64;
 
 type Find = dyn Fn(&mut [u8]) -> Poll<Option<ShardId>> + Send + Sync;
 
-/// The way of connections to all shards of a node. Cheap to clone.
+/// Routes new connections to their home shards. Cheap to clone.
 #[derive(Clone)]
 pub struct Homes {
     doors: Arc<[Door]>,
@@ -32,11 +32,11 @@ pub struct Homes {
     find: Arc<Find>,
 }
 
-/// Connections on their way to one shard. Each holds its place among all, which is the queue's bound.
+/// Connections moving to one shard. Each holds an admission permit, which bounds the queue.
 struct Door {
     sender: flume::Sender<Moved>,
     receiver: flume::Receiver<Moved>,
-    /// Set when the shard serves clients. Until then they wait.
+    /// Set once the shard serves clients. Until then connections stay queued.
     waker: OnceLock<ShardWaker>,
 }
 
@@ -47,8 +47,8 @@ struct Moved {
 }
 
 impl Homes {
-    /// `find` says by the first bytes of a connection which shard is to serve it; `None`: any; pending: more have to come.
-    /// They are waited for as long as `patience`.
+    /// `find` selects a shard from a connection's first bytes. It returns `None` for any shard, or
+    /// `Pending` if it needs more bytes, which are awaited for up to `peek_timeout`.
     pub fn new(
         shard_count: u16,
         patience: Duration,
@@ -61,7 +61,7 @@ impl Homes {
         Self { doors: (0..shard_count).map(door).collect(), patience, find: Arc::new(find) }
     }
 
-    /// Has a shard take over the connections that others find to be its own. A second call does nothing.
+    /// Registers a shard to receive connections from other shards. Idempotent.
     pub(crate) fn open(&self, handle: &Handle, serve: impl Fn(&Handle, Admitted) + 'static) {
         let Some(door) = self.doors.get(usize::from(handle.shard().0)) else { return };
         if door.waker.set(handle.waker()).is_err() {
@@ -79,7 +79,7 @@ impl Homes {
         });
     }
 
-    /// Hands a connection to its shard. Gives it back if it stays on this one.
+    /// Moves a connection to its home shard, or returns it if it stays here.
     pub(crate) async fn send_home(&self, handle: &Handle, admitted: Admitted) -> Option<Admitted> {
         let mut seen = 0;
         let home = timeout(self.patience, self.home_of(&admitted.stream, &mut seen)).await;
@@ -90,14 +90,14 @@ impl Homes {
         let Some(door) = away.and_then(|home| self.doors.get(usize::from(home.0))) else {
             return Some(admitted);
         };
-        // The runtime does not part with its descriptor.
+        // The runtime cannot release ownership of its descriptor.
         let socket = sys::duplicate(&admitted.stream).ok();
         let Some(socket) = socket.filter(|socket| admitted.permit.allows(socket.as_raw_fd()))
         else {
             return Some(admitted);
         };
         let Admitted { peer, permit, .. } = admitted;
-        // The door keeps a receiver, so this cannot fail.
+        // The queue holds a receiver, so this cannot fail.
         let _ = door.sender.send(Moved { socket, peer, permit });
         if let Some(waker) = door.waker.get() {
             waker.wake();
@@ -105,8 +105,8 @@ impl Homes {
         None
     }
 
-    /// Looks again whenever more has come: a gateway sends its PROXY header alone. The socket is left to wake at more
-    /// than `seen` bytes.
+    /// Peeks again whenever more data arrives, because a proxy sends its PROXY header separately.
+    /// Leaves the socket's low-water mark above `seen`.
     async fn home_of(&self, stream: &TcpStream, seen: &mut usize) -> Option<ShardId> {
         loop {
             stream.readable(false).await.ok()?;
@@ -114,7 +114,7 @@ impl Homes {
             if let Poll::Ready(home) = home {
                 return home;
             }
-            // Nothing more has come where the peer has closed.
+            // A wake-up without new data means that the peer closed.
             if size == *seen || size >= PEEK_SIZE {
                 return None;
             }
@@ -123,7 +123,7 @@ impl Homes {
         }
     }
 
-    /// How many bytes have come, and what they tell.
+    /// Returns the number of available bytes and the shard they select.
     fn look(&self, stream: &TcpStream) -> Option<(usize, Poll<Option<ShardId>>)> {
         let mut bytes = Vec::with_capacity(PEEK_SIZE);
         let size = sys::peek(stream, &mut bytes).ok()?;

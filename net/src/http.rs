@@ -1,7 +1,7 @@
-//! HTTP/1.1 for the API, on the shard's own thread: hyper over monoio's sockets.
+//! The API's HTTP/1.1 server: hyper over monoio sockets, on the shard's thread.
 //!
-//! An [`HttpService`] has a request when its head is there, and asks for the body once it has judged
-//! that; the answer leaves whole. Requests of one connection are answered in order (pipelining works).
+//! An [`HttpService`] receives a request once the headers arrive, and reads the body only after
+//! validating them. Responses are not streamed. Pipelined requests are served in order.
 
 mod body;
 mod farewell;
@@ -35,25 +35,25 @@ use crate::{
     rt, sys,
 };
 
-/// A future of this thread.
+/// A boxed future that is not `Send`.
 pub type LocalBoxFuture<T> = Pin<Box<dyn Future<Output = T>>>;
 
-/// A request whose head has come.
+/// A request whose headers have been received.
 #[derive(Debug)]
 pub struct HttpRequest {
     pub method: Method,
     /// The path as on the request line, still percent-encoded, without the query.
     pub path: String,
-    /// What follows the `?`, still encoded; empty when there is none.
+    /// The query string, still encoded; empty if absent.
     pub query: String,
     pub headers: HeaderMap,
-    /// The body, which may still be on its way.
+    /// The body, which may not have arrived yet.
     pub body: HttpBody,
-    /// The other end of the connection.
+    /// The remote address.
     pub peer: SocketAddr,
 }
 
-/// An answer. Content-Length and Date are added.
+/// A response. The server adds Content-Length and Date.
 #[derive(Clone, Debug, Default)]
 pub struct HttpResponse {
     pub status: StatusCode,
@@ -61,26 +61,25 @@ pub struct HttpResponse {
     pub body: Bytes,
 }
 
-/// What answers requests.
+/// An HTTP request handler.
 pub trait HttpService: 'static {
-    /// Answers one. What it leaves of the body is never taken, and ends the connection.
+    /// Handles a request. If the body is not fully read, the connection closes after the response.
     fn call(&self, request: HttpRequest) -> LocalBoxFuture<HttpResponse>;
 }
 
-/// Bounds of an HTTP listener. Sizes in bytes, times in milliseconds.
+/// Limits of an HTTP listener. Sizes are in bytes, times in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct HttpSettings {
-    /// The largest body that any request may have; a larger one is answered with 413, before it is
-    /// read when its length is announced.
+    /// Maximum request body. Larger bodies get 413, before being read if Content-Length is set.
     pub body_size_max: usize,
-    /// Bodies that a shard may hold at once, in all; above it requests are answered with 503.
+    /// Maximum total of bodies buffered by a shard. Further requests get 503.
     pub body_total_size_max: usize,
-    /// From the last answer (or the accept) to the end of the next request's headers. Longer than
-    /// the 60 s after which proxies drop idle connections, so that they drop first.
+    /// Timeout from the last response (or accept) to the end of the next request's headers. Longer
+    /// than the usual 60 s proxy idle timeout, so that proxies close first.
     pub idle_ms: u64,
-    /// From the headers to the end of the body.
+    /// Timeout from the headers to the end of the body.
     pub body_ms: u64,
-    /// How long a client may take nothing of its answer.
+    /// Timeout for a client that stops reading its response.
     pub stall_ms: u32,
 }
 
@@ -97,8 +96,8 @@ impl Default for HttpSettings {
 }
 
 impl Handle {
-    /// Serves HTTP on `listener` ([`crate::bind`]), until the drain. `admission` bounds the
-    /// connections; those above it are closed at once and counted.
+    /// Serves HTTP on `listener` ([`crate::bind`]) until the drain. Connections rejected by
+    /// `admission` are closed immediately and counted.
     pub fn serve_http(
         &self,
         listener: TcpListener,
@@ -110,7 +109,7 @@ impl Handle {
         builder
             .timer(MonoioTimer)
             .header_read_timeout(Duration::from_millis(settings.idle_ms))
-            // Who sends no more may still read: Go serves such clients.
+            // Serve half-closed clients, as Go does.
             .half_close(true);
         let server =
             Server { builder, admission, settings, service, body_size: Rc::new(Cell::new(0)) };
@@ -123,7 +122,7 @@ struct Server<S> {
     admission: Admission,
     settings: HttpSettings,
     service: Rc<S>,
-    /// Of all bodies held now.
+    /// Total size of buffered bodies.
     body_size: Rc<Cell<usize>>,
 }
 
@@ -134,7 +133,7 @@ impl<S: HttpService> Accept for Server<S> {
             counters.refused.add(1);
             return;
         };
-        // A socket without it works too.
+        // Best effort.
         let _ = stream.set_nodelay(true);
         sys::end_stalled(&stream, self.settings.stall_ms);
         counters.http_accepted.add(1);
@@ -153,7 +152,8 @@ impl<S: HttpService> Accept for Server<S> {
         rt::spawn(async move {
             let mut drain_begun = pin!(drain_begun);
             let mut is_last = false;
-            // In a drain the request under way is the last one; a connection without one is closed.
+            // During a drain, finish the current request and close. Idle connections close
+            // immediately.
             let ended = poll_fn(|context| {
                 if !is_last && drain_begun.as_mut().poll(context).is_ready() {
                     is_last = true;
@@ -162,7 +162,7 @@ impl<S: HttpService> Accept for Server<S> {
                 Pin::new(&mut connection).poll(context)
             });
             let ended = ended.await;
-            // Every failure is the peer's: it went away, was late, or did not speak HTTP.
+            // All errors are client errors: a disconnect, a timeout or invalid HTTP.
             if let Err(error) = &ended {
                 tracing::debug!(%error, %peer, "HTTP connection ended");
             }
@@ -186,7 +186,7 @@ impl Drop for Open {
     }
 }
 
-/// What a connection does with its requests.
+/// The hyper service for one connection.
 struct Exchange<S> {
     handle: Handle,
     service: Rc<S>,
@@ -229,7 +229,7 @@ impl<S: HttpService> Service<Request<Incoming>> for Exchange<S> {
     }
 }
 
-/// A body of one piece. Holds the drain until the socket does.
+/// A single-chunk body. Blocks the drain until the socket takes its own guard.
 struct Whole {
     bytes: Bytes,
     _hold: Hold,

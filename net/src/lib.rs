@@ -1,21 +1,22 @@
-//! Shard threads, rings, sockets and HTTP serving on monoio.
+//! Shard threads, inter-shard rings, sockets and the HTTP server, on monoio.
 //!
-//! This crate owns the thread of a shard and everything that blocks or waits on it: the runtime,
-//! the sockets of clients and back ends, the rings between shards, the wake-up by other threads,
-//! and the one loop ([`Driver`]) that turns the machine. It knows no rule: bytes go in as
-//! [`jindou_core::effect::Event`]s and come out as [`jindou_core::effect::Effect`]s, and what is
-//! not about connections or rings goes to an [`jindou_core::effect::Executor`].
+//! This crate owns each shard's thread and everything that blocks or waits on it: the runtime,
+//! client and backend sockets, the rings between shards, cross-thread wake-ups and the event loop
+//! ([`Driver`]). It contains no messaging logic: bytes enter as [`jindou_core::effect::Event`]s and
+//! leave as [`jindou_core::effect::Effect`]s. Effects that concern neither connections nor rings go
+//! to an [`jindou_core::effect::Executor`].
 //!
 //! ```text
-//!   start ─► shard-0 ─► ShardContext ─► Driver::run: gather ─► Machine::step ─► perform
+//!   start ─► shard-0 ─► ShardContext ─► Driver::run: wait ─► Machine::step ─► perform
 //!            shard-1 ─► …                 │ Handle: push, request, listen, serve_http, add_source
-//!            pinned, one runtime each     │ rings to every other shard; ShardWaker for lanes
+//!            pinned, one runtime each     │ rings to other shards; ShardWaker for storage threads
 //! ```
 //!
-//! - Nothing but rings, wake-ups, counters, the places of [`Admission`] and the doors of [`Homes`] is shared by threads.
-//! - Every queue has a bound, and an answer when it is full: output (the connection is closed),
-//!   inbox and rings (reading stops), connections (refused at accept).
-//! - The crate works on io_uring and on epoll; [`probe`] says which.
+//! - Threads share only rings, wakers, counters, [`Admission`] permits and the queues of
+//!   [`ShardAffinity`].
+//! - Every queue is bounded and has an overflow policy: output (disconnect), inbox and rings (stop
+//!   reading), connections (reject at accept).
+//! - The crate runs on io_uring or epoll; [`probe`] selects the driver.
 
 mod admission;
 mod client_tls;

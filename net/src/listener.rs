@@ -24,7 +24,7 @@ use crate::{
     sys::{self, Direction},
 };
 
-/// How long [`bind`] waits for an address that is in use, and between its tries.
+/// Timeout and retry interval of [`bind`] for an address in use.
 const BIND_PATIENCE: Duration = Duration::from_secs(2);
 const BIND_PAUSE: Duration = Duration::from_millis(20);
 /// Connections that may wait to be accepted, per socket.
@@ -33,16 +33,15 @@ const BACKLOG: i32 = 4096;
 const UNSENT_SIZE_MAX: usize = 128 << 10;
 /// Accepts after which the driver gets a turn.
 const BATCH_COUNT: u32 = 64;
-/// How long accepting rests when there are no descriptors or no memory.
+/// Backoff after accept runs out of descriptors or memory.
 const REST: Duration = Duration::from_millis(100);
 
-/// Binds an address once per shard (SO_REUSEPORT), and all or none. Port 0 picks a port, the same
-/// for all. Call before the shards start, so that an address that is taken fails the start; one
-/// that another process of ours listens on counts as taken, although the kernel would let us in
-/// and give us a share of its connections.
+/// Binds one SO_REUSEPORT socket per shard, all or none. Port 0 picks one port for all. Call before
+/// starting the shards, so that an address in use fails startup. An address held by another Jindou
+/// process counts as in use, although the kernel would allow sharing it.
 ///
-/// The kernel closes the sockets of a killed process on io_uring some time after its end, so an
-/// address in use is tried again for two seconds.
+/// With io_uring the kernel closes a killed process's sockets after a delay, so an address in use
+/// is retried for two seconds.
 pub fn bind(address: SocketAddr, shard_count: u16) -> io::Result<Vec<TcpListener>> {
     let begin = Instant::now();
     while let Err(error) = try_alone(address) {
@@ -65,7 +64,7 @@ pub fn bind(address: SocketAddr, shard_count: u16) -> io::Result<Vec<TcpListener
     Ok(listeners)
 }
 
-/// Whether nobody else listens there.
+/// Fails if another socket listens on the address.
 fn try_alone(address: SocketAddr) -> io::Result<()> {
     let socket = socket(address)?;
     socket.bind(&address.into())?;
@@ -81,7 +80,7 @@ fn socket(address: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// A socket that accepts, until [`Listening::stop`].
+/// Accepts connections until [`Listener::stop`].
 pub(crate) struct Listening {
     listener: monoio::net::TcpListener,
     stopped: Cell<bool>,
@@ -90,7 +89,7 @@ pub(crate) struct Listening {
 
 impl Listening {
     fn new(listener: TcpListener, driver: DriverKind) -> io::Result<Self> {
-        // io_uring waits by itself only on sockets in blocking mode.
+        // io_uring waits for readiness only on blocking sockets.
         listener.set_nonblocking(driver == DriverKind::Epoll)?;
         Ok(Self {
             listener: monoio::net::TcpListener::from_std(listener)?,
@@ -99,8 +98,8 @@ impl Listening {
         })
     }
 
-    /// Makes every accept under way fail, so that the tasks end. Connections that were not
-    /// accepted yet are reset.
+    /// Fails all pending accepts, so that their tasks exit. Connections still in the backlog are
+    /// reset.
     pub(crate) fn stop(&self) {
         if !self.stopped.replace(true) {
             sys::shutdown(&self.listener, Direction::Read);
@@ -114,12 +113,12 @@ impl Listening {
     }
 }
 
-/// What becomes of an accepted connection.
+/// Handles accepted connections.
 pub(crate) trait Accept: 'static {
     fn accepted(&self, handle: &Handle, stream: TcpStream, peer: SocketAddr);
 }
 
-/// Accepts on a socket until the drain, in tasks of their own.
+/// Spawns tasks that accept until the drain.
 pub(crate) fn listen(
     handle: &Handle,
     listener: TcpListener,
@@ -139,7 +138,7 @@ fn listen_for_clients(
     listen(handle, listener, accept)
 }
 
-/// Accepts on a socket, in tasks of their own.
+/// Spawns tasks that accept until [`Listener::stop`].
 pub(crate) fn listen_until_stopped(
     handle: &Handle,
     listener: TcpListener,
@@ -166,7 +165,7 @@ async fn accept_all<A: Accept>(handle: Handle, listening: Rc<Listening>, accept:
                 listening.is_resting.set(false);
                 // On io_uring monoio accepts without the flag.
                 sys::close_on_exec(&stream);
-                // A socket for both families names IPv4 addresses as IPv6 ones.
+                // A dual-stack socket reports IPv4-mapped addresses.
                 let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
                 accept.accepted(&handle, stream, peer);
             }
@@ -174,7 +173,7 @@ async fn accept_all<A: Accept>(handle: Handle, listening: Rc<Listening>, accept:
             Err(error) => {
                 handle.0.counters.accept_errors.add(1);
                 match error.raw_os_error() {
-                    // That connection is gone already; the next one may be fine.
+                    // These errors affect only one connection.
                     Some(libc::ECONNABORTED | libc::EINTR | libc::EPROTO | libc::EPERM) => {}
                     _ => {
                         listening.rests(&error);
@@ -199,8 +198,8 @@ impl Handle {
         self.0.gate.pass(turn).await;
     }
 
-    /// Serves client connections that this shard accepts on `listener` ([`bind`]), until the
-    /// drain. Over its bounds `admission` refuses: the socket is closed at once and counted.
+    /// Serves client connections on `listener` ([`bind`]) until the drain. Connections rejected by
+    /// `admission` are closed immediately and counted.
     pub fn listen(
         &self,
         listener: TcpListener,
@@ -210,7 +209,8 @@ impl Handle {
         listen_for_clients(self, listener, Clients { port, admission, tls: None })
     }
 
-    /// Serves clients of plain TCP in the same way, each on the shard that `homes` finds for it. All shards have to call it.
+    /// Like [`Self::listen`] for plain TCP, but moves each connection to the shard selected by
+    /// `affinity`. Every shard must call it.
     pub fn listen_for_homes(
         &self,
         listener: TcpListener,
@@ -221,8 +221,7 @@ impl Handle {
         listen_for_clients(self, listener, HomeClients { admission, homes })
     }
 
-    /// Serves clients that speak TLS, in the same way. The machine hears of a connection when its
-    /// handshake is over.
+    /// Like [`Self::listen`], with TLS. The state machine sees a connection after its handshake.
     pub fn listen_tls(
         &self,
         listener: TcpListener,
@@ -271,7 +270,7 @@ impl Accept for HomeClients {
     }
 }
 
-/// A client's connection that has its place among all, and of which nothing is read yet.
+/// A client connection that holds a permit and has not been read yet.
 pub(crate) struct Admitted {
     pub(crate) stream: TcpStream,
     pub(crate) peer: SocketAddr,
@@ -290,7 +289,7 @@ impl Handle {
         Some(Admitted { stream, peer, permit: permit? })
     }
 
-    /// After a drain has begun it is closed, like those that were not accepted yet.
+    /// During a drain the connection is closed, like those still in the accept backlog.
     fn serve_at_home(&self, admitted: Admitted) {
         if !self.is_draining() {
             self.serve(admitted, Port::Tcp, None);
@@ -299,7 +298,7 @@ impl Handle {
 
     fn serve(&self, Admitted { stream, peer, permit }: Admitted, port: Port, tls: Option<Tls>) {
         let (counters, is_plain) = (&self.0.counters, tls.is_none());
-        // A socket without it works too.
+        // Best effort.
         let _ = stream.set_nodelay(true);
         sys::end_stalled(&stream, self.0.settings.stall_ms);
         let (read, write) = rt::split(stream);

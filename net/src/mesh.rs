@@ -1,11 +1,10 @@
-//! Rings between the shards of a node: one SPSC ring per ordered pair, carrying envelopes.
+//! Carries envelopes between a node's shards, over one SPSC ring per ordered pair.
 //!
-//! Envelopes are collected per target during a step and published once at its end, followed by one
-//! wake-up per target. A full ring is no error: the sender keeps its envelopes, in order, and
-//! tries again each turn. While more than [`MeshSettings::backlog_count_max`] are kept, the sender
-//! takes no bytes from its clients and no new connections, so that what it keeps is bounded by the
-//! work it has already begun. Rings are always drained, backlog or not: two shards that are full
-//! towards each other both go on.
+//! Envelopes are batched per target during a step and published at its end, with one wake-up per
+//! target. If a ring is full, the sender queues its envelopes in order and retries each turn. Above
+//! [`MeshSettings::backlog_count_max`] it stops reading from clients and accepting connections, so
+//! the backlog is bounded by work already started. Incoming rings are always drained, so two shards
+//! with full rings cannot deadlock.
 
 use std::collections::VecDeque;
 
@@ -14,16 +13,16 @@ use rtrb::{Consumer, Producer, RingBuffer};
 
 use crate::wake::ShardWaker;
 
-/// Cells that a ring has at least, however many rings there are: for its sake those of more than 250
-/// shards take more than [`MeshSettings::size_max`].
+/// Minimum ring capacity. With more than 250 shards it makes the rings exceed
+/// [`MeshSettings::size_max`].
 const CELL_COUNT_MIN: usize = 16;
 
-/// Bounds of the mesh.
+/// Mesh limits.
 #[derive(Clone, Copy, Debug)]
 pub struct MeshSettings {
     /// Cells per ring, if [`MeshSettings::size_max`] allows it. N shards have N × (N - 1) rings.
     pub cell_count: usize,
-    /// Bytes of the cells of all rings together. What an envelope points to is not counted.
+    /// Total size of all ring cells, excluding heap data owned by envelopes.
     pub size_max: usize,
     /// Envelopes that a shard keeps for full rings before it stops reading from its clients.
     pub backlog_count_max: usize,
@@ -43,7 +42,7 @@ impl Default for MeshSettings {
 }
 
 impl MeshSettings {
-    /// The cells of each ring between so many shards.
+    /// The capacity of each ring for this shard count.
     fn cell_count(&self, shard_count: usize) -> usize {
         let ring_count = shard_count * shard_count.saturating_sub(1);
         let share = self.size_max / size_of::<Envelope>() / ring_count.max(1);
@@ -65,22 +64,22 @@ pub(crate) struct Mesh {
     outgoing: Vec<Option<Outgoing>>,
     /// By source, without the shard itself.
     incoming: Vec<Consumer<Envelope>>,
-    /// Targets with something in `kept`.
+    /// Targets with a non-empty backlog.
     dirty: Vec<u16>,
     settings: MeshSettings,
     kept_count: usize,
 }
 
-/// What [`Mesh::publish`] did.
+/// The result of [`Mesh::publish`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Published {
-    /// Envelopes that are on their way.
+    /// Envelopes written to rings.
     pub(crate) sent: u64,
-    /// Rings that had no room for all.
+    /// Rings that filled up.
     pub(crate) full: u64,
 }
 
-/// Makes the rings between `wakers.len()` shards. The first item goes to shard 0, and so on.
+/// Creates the rings between `wakers.len()` shards. The result is indexed by shard.
 pub(crate) fn mesh(wakers: &[ShardWaker], settings: MeshSettings) -> Vec<Mesh> {
     let ids = || (0..wakers.len()).map(|place| u16::try_from(place).unwrap_or(u16::MAX));
     let mut meshes: Vec<Mesh> = ids()
@@ -117,8 +116,8 @@ pub(crate) fn mesh(wakers: &[ShardWaker], settings: MeshSettings) -> Vec<Mesh> {
 }
 
 impl Mesh {
-    /// Keeps an envelope for the next [`Mesh::publish`]. Gives it back when the target is this
-    /// shard or no shard of this node.
+    /// Queues an envelope for the next [`Mesh::publish`]. Returns it if the target is this shard or
+    /// does not exist.
     pub(crate) fn send(&mut self, to: ShardId, envelope: Envelope) -> Option<Envelope> {
         let Some(Some(outgoing)) = self.outgoing.get_mut(usize::from(to.0)) else {
             return Some(envelope);
@@ -131,7 +130,7 @@ impl Mesh {
         None
     }
 
-    /// Moves what was kept into the rings, as far as there is room, and wakes the targets.
+    /// Moves as many queued envelopes as fit into the rings and wakes the targets.
     pub(crate) fn publish(&mut self) -> Published {
         let mut published = Published::default();
         let mut dirty = std::mem::take(&mut self.dirty);
@@ -167,7 +166,7 @@ impl Mesh {
         published
     }
 
-    /// Hands what came to `take`, a bounded amount per ring. Returns how many there were.
+    /// Passes a bounded batch from each ring to `take`. Returns the number of envelopes.
     pub(crate) fn take(&mut self, mut take: impl FnMut(Envelope)) -> u64 {
         let mut taken = 0;
         for ring in &mut self.incoming {
@@ -185,12 +184,12 @@ impl Mesh {
         taken
     }
 
-    /// Envelopes that wait for room.
+    /// Envelopes waiting for ring space.
     pub(crate) fn kept_count(&self) -> usize {
         self.kept_count
     }
 
-    /// Whether so many wait that the shard must not take on new work.
+    /// Whether the backlog is too large to accept new work.
     pub(crate) fn is_over_bound(&self) -> bool {
         self.kept_count > self.settings.backlog_count_max
     }

@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// One task waits, any task of the thread wakes it. A wake-up that comes before the wait counts.
+/// A single-waiter, single-thread notification. A notification sent before the wait is retained.
 #[derive(Debug, Default)]
 pub(crate) struct Notify {
     set: Cell<bool>,
@@ -42,7 +42,7 @@ impl Notify {
         poll_fn(|context| self.poll(context)).await;
     }
 
-    /// Forgets a notification that came already.
+    /// Discards a pending notification.
     pub(crate) fn clear(&self) {
         self.set.set(false);
     }
@@ -54,17 +54,17 @@ pub(crate) struct Gate {
     turn: Cell<u64>,
     shut: Cell<bool>,
     waiting: RefCell<Vec<Waker>>,
-    /// Those whom `shut` does not concern.
+    /// Tasks that resume even while the gate is closed.
     yielding: RefCell<Vec<Waker>>,
 }
 
 impl Gate {
-    /// The number of the turn that gathers now.
+    /// The turn that is currently collecting events.
     pub(crate) fn turn(&self) -> u64 {
         self.turn.get()
     }
 
-    /// Starts the next turn. While `shut`, those who wait stay; else they come before those who have had their share.
+    /// Starts the next turn. Unless `closed`, wakes waiting tasks ahead of those that yielded.
     pub(crate) fn next(&self, shut: bool) {
         self.turn.set(self.turn.get() + 1);
         self.shut.set(shut);
@@ -79,7 +79,7 @@ impl Gate {
         }
     }
 
-    /// Whether no new work is taken.
+    /// Whether new work is blocked.
     pub(crate) fn is_shut(&self) -> bool {
         self.shut.get()
     }

@@ -1,10 +1,10 @@
-//! Brings what recurs into step, on a shard and between nodes.
+//! Aligns periodic timers within a shard and across nodes.
 //!
-//! Most of what an idle shard costs is waking up, for its own timers and the pings of others. If all of them come at
-//! multiples of their periods by the wall clock, they share wake-ups.
+//! An idle shard spends most of its CPU time waking for timers and pings. Timers that fire at
+//! wall-clock multiples of their periods share wake-ups.
 
-/// How long to pause instead of `period_ms`, so that pauses soon end at its multiples. Never longer than `period_ms`, and
-/// shorter by a tenth at most: a shard that was late must leave its peers time to answer before it judges them again.
+/// Returns a delay that converges on multiples of `period_ms`. It is between 90 % and 100 % of the
+/// period, so that a late shard still gives peers time to respond before the next timeout check.
 pub fn pause_in_step_ms(period_ms: u64, unix_ms: i64) -> u64 {
     let passed_ms = unix_ms.unsigned_abs().checked_rem(period_ms).unwrap_or(0);
     period_ms - passed_ms.min(period_ms / 10)

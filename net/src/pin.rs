@@ -1,4 +1,4 @@
-//! Which CPU each shard runs on.
+//! CPU pinning and scheduling priorities.
 
 use std::io;
 
@@ -9,22 +9,22 @@ pub fn allowed_cpus() -> io::Result<Vec<usize>> {
     sys::affinity()
 }
 
-/// How many shards a node has unless configured: one per CPU; from four on, one CPU is left to the
-/// lanes. At least 1.
+/// The default shard count: one per CPU, and at least 1. With four or more CPUs, one is left for
+/// the storage threads.
 pub fn shard_count_default(cpu_count: usize) -> u16 {
     let count = if cpu_count >= 4 { cpu_count - 1 } else { cpu_count.max(1) };
     u16::try_from(count).unwrap_or(u16::MAX).min(1 << 10)
 }
 
-/// Whether so many shards are what a machine of its own gives a node: as many as CPUs, or one fewer where
-/// one is left to the lanes. With fewer, other processes are likely to run on the same CPUs, and a shard
-/// that is bound to one would have to wait there while others are free.
+/// Whether the shard count suggests a dedicated machine: it equals the CPU count or the default.
+/// With fewer shards the CPUs are probably shared, and a pinned shard could wait while other CPUs
+/// are idle.
 pub fn fills(shard_count: u16, cpu_count: usize) -> bool {
     usize::from(shard_count) == cpu_count || shard_count == shard_count_default(cpu_count)
 }
 
-/// The CPU of each of `shard_count` shards: one each while there are enough, then shared in turn.
-/// Empty when no CPU is known: nothing gets pinned.
+/// Assigns CPUs to shards round-robin. Returns an empty list, meaning no pinning, if `cpus` is
+/// empty.
 pub(crate) fn plan(cpus: &[usize], shard_count: u16) -> Vec<usize> {
     cpus.iter()
         .copied()
@@ -38,23 +38,23 @@ pub(crate) fn pin(cpu: usize) -> io::Result<()> {
     sys::set_affinity(&[cpu])
 }
 
-/// How long a thread runs while others want its CPU: the shortest that Linux takes.
+/// The shortest scheduler time slice that Linux accepts.
 const TURN_NS: u64 = 100_000;
 
-/// Has this thread, and those that it starts, take short turns where they share a CPU: a send waits for
-/// several of them, one after the other. Linux before 6.12 does not heed it.
+/// Requests short time slices for this thread and those it spawns, because a send passes through
+/// several threads that may share a CPU. Ignored before Linux 6.12.
 pub fn take_short_turns() {
-    // With long turns all works as well, only later.
+    // Best effort; this affects only latency.
     let _ = sys::set_turn(TURN_NS);
 }
 
-/// How far threads that work beside the shards stand back for them.
+/// The nice increment for background threads.
 const NICENESS: i32 = 5;
 
-/// For a thread that a shard has started, and that works beside it: it is not bound to the shard's CPU but may
-/// run on all of these, and stands back for the shards there.
+/// Unpins a thread spawned by a shard, so that it can run on any of `cpus`, and lowers its
+/// priority.
 pub fn work_beside(cpus: &[usize]) {
-    // Bound or not, it does its work.
+    // Best effort.
     let _ = sys::set_affinity(cpus);
     sys::lower_priority(NICENESS);
 }
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn short_turns_leave_the_priority_as_it_is() {
         std::thread::spawn(|| {
-            // The tests may be at a lower one already.
+            // The test process may already be niced.
             let before = niceness();
             sys::lower_priority(NICENESS);
             sys::set_turn(TURN_NS).unwrap();

@@ -1,8 +1,8 @@
-//! Buffers that are lent for the moment of a read or until a send has left.
+//! A pool of buffers that are borrowed for one I/O operation.
 
 use std::{collections::VecDeque, task::Waker};
 
-/// Buffers that are kept. A moment in which all clients send leaves no more memory behind.
+/// Maximum idle buffers, which limits the memory retained after a burst.
 pub(crate) const KEPT_COUNT_MAX: usize = 64;
 
 /// Buffers of one size.
@@ -11,7 +11,7 @@ pub(crate) struct BufferPool {
     count_max: usize,
     free: Vec<Vec<u8>>,
     lent_count: usize,
-    /// Who waits until fewer are lent.
+    /// Tasks waiting for a buffer.
     waiting: VecDeque<Waker>,
 }
 
@@ -20,18 +20,19 @@ impl BufferPool {
         Self { size, count_max, free: Vec::new(), lent_count: 0, waiting: VecDeque::new() }
     }
 
-    /// An empty buffer with the pool's size of room. There always is one.
+    /// Returns an empty buffer, allocating if needed.
     fn lend(&mut self) -> Vec<u8> {
         self.lent_count += 1;
         self.free.pop().unwrap_or_else(|| Vec::with_capacity(self.size))
     }
 
-    /// The same, if fewer than `count_max` are lent.
+    /// Returns a buffer if fewer than `count_max` are in use.
     pub(crate) fn try_lend(&mut self) -> Option<Vec<u8>> {
         (self.lent_count < self.count_max).then(|| self.lend())
     }
 
-    /// Has a task woken when a buffer comes back: one that has waited before, and was too late, before all others.
+    /// Wakes `task` when a buffer is released. A task that has already lost a race goes to the
+    /// front.
     pub(crate) fn wait(&mut self, task: Waker, has_waited: bool) {
         if has_waited {
             self.waiting.push_front(task);
@@ -40,7 +41,7 @@ impl BufferPool {
         }
     }
 
-    /// Takes a buffer back. One that has grown is not kept.
+    /// Returns a buffer to the pool. Oversized buffers are freed.
     pub(crate) fn give_back(&mut self, mut buffer: Vec<u8>) {
         self.lent_count -= 1;
         if let Some(waiting) = self.waiting.pop_front() {
@@ -90,7 +91,7 @@ mod tests {
         pool.wait(second.clone().into(), false);
         pool.give_back(buffer);
         assert_eq!((first.count(), second.count()), (1, 0));
-        // Somebody else was faster.
+        // Another task wins the race.
         let buffer = pool.try_lend().unwrap();
         pool.wait(first.clone().into(), true);
         pool.give_back(buffer);

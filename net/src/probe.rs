@@ -1,8 +1,8 @@
-//! Which I/O driver the process runs on: io_uring where the kernel lets us, epoll otherwise.
+//! Selects the I/O driver: io_uring if available, otherwise epoll.
 //!
-//! Docker's and containerd's default seccomp profiles answer io_uring with EPERM, old kernels with
-//! ENOSYS, `kernel.io_uring_disabled=2` with EPERM. The whole crate works on both drivers; epoll
-//! costs about 1.2–1.35 times the CPU per request.
+//! io_uring fails with EPERM under the default Docker and containerd seccomp profiles or
+//! `kernel.io_uring_disabled=2`, and with ENOSYS on old kernels. Both drivers are fully supported;
+//! epoll uses about 1.2–1.35 times the CPU per request.
 
 use std::{fmt, io, str::FromStr};
 
@@ -14,7 +14,7 @@ pub enum DriverChoice {
     /// io_uring if the probe succeeds, else epoll.
     #[default]
     Auto,
-    /// io_uring, or the start fails.
+    /// io_uring; startup fails if it is unavailable.
     IoUring,
     Epoll,
 }
@@ -33,7 +33,7 @@ impl FromStr for DriverChoice {
     }
 }
 
-/// The driver in use. A process view: all shards run on the same one.
+/// The driver in use, which is the same for all shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DriverKind {
     IoUring,
@@ -49,29 +49,29 @@ impl fmt::Display for DriverKind {
     }
 }
 
-/// What [`probe`] found; to be logged and exported as a metric.
+/// The result of [`probe`], for logs and metrics.
 #[derive(Debug)]
 pub struct Probe {
     /// The driver to use.
     pub kind: DriverKind,
-    /// What each shard can have on io_uring.
+    /// The io_uring size available to each shard.
     pub ring: Ring,
     /// Why io_uring is not used, when `auto` chose epoll.
     pub reason: Option<String>,
 }
 
-/// Why no driver was chosen.
+/// A failure to select a driver.
 #[derive(Debug, thiserror::Error)]
 pub enum ProbeError {
-    /// The setting has another value.
+    /// The setting is invalid.
     #[error("unknown driver {0:?}: auto, io_uring or epoll")]
     Unknown(String),
-    /// io_uring was asked for and cannot be used.
+    /// io_uring is required but unavailable.
     #[error("io_uring was asked for and cannot be used: {0}")]
     Unavailable(String),
 }
 
-/// Tries io_uring with the rings of so many shards, unless epoll is asked for.
+/// Tries to create one io_uring per shard, unless epoll is configured.
 pub fn probe(choice: DriverChoice, shard_count: u16) -> Result<Probe, ProbeError> {
     let found = match choice {
         DriverChoice::Epoll => {

@@ -1,8 +1,9 @@
-//! Which client connections have bytes, on `io_uring`. One epoll instance watches them all, and the ring watches that.
+//! Client read readiness on `io_uring`. One epoll instance watches all clients, and the ring polls
+//! that instance.
 //!
-//! So the shard can leave its clients alone for a moment while the disk, links and other shards still wake it at once. It does
-//! when many clients each send a little ([`Pace`]): what comes meanwhile then shares a wake-up, a step and a write to the
-//! disk (docs/decisions/0018-clients-gather.md).
+//! The shard can therefore briefly defer client reads while the disk, links and other shards still
+//! wake it immediately. It does so when many clients send at low rates ([`ReadCoalescer`]), so that
+//! their messages share a wake-up, a step and a disk write (docs/decisions/0018-clients-gather.md).
 
 mod pace;
 
@@ -24,31 +25,32 @@ use crate::{
     sys,
 };
 
-/// Connections that one system call names. Each takes a buffer at once, and the pool keeps so many: they are still in the
-/// processor's cache, and clients that all send together cost no memory.
+/// Events per epoll call. Each needs a buffer, and the pool retains this many, so buffers stay in
+/// the CPU cache and bursts need no extra memory.
 const EVENT_COUNT: usize = pool::KEPT_COUNT_MAX;
-/// The runtime's clock rounds it up to nearly two, so bytes wait for about one.
+/// The runtime rounds this up to almost 2 ms, so the mean added latency is about 1 ms.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// What a read will find.
+/// The expected result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ready {
-    /// Bytes or the end: it does not wait.
+    /// Data or EOF is available, so the read does not block.
     Surely,
-    /// Perhaps nothing: an earlier read may have taken what was announced.
+    /// An earlier read may already have consumed the data.
     Perhaps,
-    /// The same, and a short read may leave bytes: this peer sends urgent ones, at which a read ends.
+    /// Like `Possible`, but a short read may leave data, because reads stop at this peer's urgent
+    /// bytes.
     InPieces,
 }
 
-/// A connection. epoll tells of each arrival once, so this remembers it.
+/// A connection's readiness, cached because epoll is edge-triggered.
 struct Place {
     conn: ConnId,
     /// `None` while a task reads.
     half: Option<ReadHalf>,
     beat: Beat,
     is_ready: bool,
-    /// The end stands behind the bytes, and nothing more will be announced.
+    /// EOF follows the buffered data, and no further event will arrive.
     has_ended: bool,
     has_urgent: bool,
 }
@@ -59,14 +61,14 @@ impl Place {
     }
 }
 
-/// Starts the task that reads a connection to which something has come.
+/// Starts the read task of a readable connection.
 pub(crate) type StartReader = fn(Handle, ConnId, ReadHalf, Ready);
 
 pub(crate) struct Readiness {
     epoll: RefCell<mio::Poll>,
     /// By [`ConnId::place`].
     places: RefCell<Vec<Option<Place>>>,
-    /// The last socket was refused, and the log knows.
+    /// The last registration failed and was logged.
     is_refusing: Cell<bool>,
 }
 
@@ -108,7 +110,7 @@ impl Readiness {
         Ok(())
     }
 
-    /// Keeps a connection that was read until something comes. Gives it back if something has come meanwhile.
+    /// Parks a connection until it is readable. Returns it if it already is.
     pub(crate) fn rest(&self, conn: ConnId, half: ReadHalf) -> Option<(ReadHalf, Ready)> {
         let mut places = self.places.borrow_mut();
         let Some(place) = find(&mut places, conn) else { return Some((half, Ready::Perhaps)) };
@@ -119,14 +121,14 @@ impl Readiness {
         None
     }
 
-    /// A read may have left bytes, which are not announced again.
+    /// Records that a read may have left data, for which no new event arrives.
     pub(crate) fn keep(&self, conn: ConnId) {
         if let Some(place) = find(&mut self.places.borrow_mut(), conn) {
             place.is_ready = true;
         }
     }
 
-    /// Has the connections read to which something has come, and tells how many they are.
+    /// Starts readers for readable connections. Returns the number of events.
     fn look(
         &self,
         events: &mut Events,
@@ -135,17 +137,17 @@ impl Readiness {
         start: StartReader,
     ) -> usize {
         let now_ms = handle.now().mono_ms;
-        // It waits for nothing, so no signal interrupts it.
+        // The call does not block, so signals cannot interrupt it.
         let _ = self.epoll.borrow_mut().poll(events, Some(Duration::ZERO));
         let mut places = self.places.borrow_mut();
         for event in &*events {
-            // A socket may outlive its place for a moment.
+            // A socket can briefly outlive its registration.
             let Some(place) = find(&mut places, ConnId(event.token().0 as u64)) else { continue };
             pace.came(&mut place.beat, now_ms);
             place.has_ended |= event.is_read_closed();
             place.has_urgent |= event.is_priority();
             match place.half.take() {
-                // No read is under way, so what was announced is still there.
+                // No read is in flight, so the reported data is still there.
                 Some(half) => start(handle.clone(), place.conn, half, place.ready(Ready::Surely)),
                 None => place.is_ready = true,
             }
@@ -170,7 +172,7 @@ async fn look_again_and_again(handle: Handle, epoll: EventStream, start: StartRe
     let Some(readiness) = &handle.0.readiness else { return };
     let (mut events, mut pace) = (Events::with_capacity(EVENT_COUNT), Pace::default());
     while epoll.readable().await.is_ok() {
-        // After a full look more are waiting, and have nothing to gain by a pause.
+        // A full batch means more events are pending, so pausing would not help.
         while (1..EVENT_COUNT).contains(&readiness.look(&mut events, &mut pace, &handle, start))
             && pace.may_pause()
         {
@@ -178,6 +180,6 @@ async fn look_again_and_again(handle: Handle, epoll: EventStream, start: StartRe
             monoio::time::sleep(PAUSE).await;
         }
     }
-    // No client would be read any more: an epoll instance of ours cannot fail.
+    // The epoll instance cannot fail. If it did, no client would be read again.
     panic!("the descriptor that watches clients failed");
 }

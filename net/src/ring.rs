@@ -1,8 +1,8 @@
-//! How large the io_uring ring of a shard is.
+//! Sizes each shard's io_uring.
 //!
-//! Kernels before 5.12 count the rings of a user as locked memory (RLIMIT_MEMLOCK) unless the process
-//! has CAP_IPC_LOCK, and any kernel may lack a piece of memory that is large enough. So the size is found
-//! by making as many rings as there are shards.
+//! Kernels before 5.12 charge rings to RLIMIT_MEMLOCK unless the process has CAP_IPC_LOCK, and any
+//! kernel may lack enough contiguous memory. The size is therefore probed by creating one ring per
+//! shard.
 
 use std::io;
 
@@ -11,14 +11,14 @@ use io_uring::{Builder, IoUring};
 /// The size of a ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ring {
-    /// Operations that are handed over at once.
+    /// Submission queue entries.
     pub(crate) entry_count: u32,
-    /// Completions that the ring holds before the kernel has to keep them in a list: all
-    /// connections may become readable at once.
+    /// Completion queue entries before the kernel uses its overflow list. All connections may
+    /// become readable at once.
     completion_count: u32,
 }
 
-/// From the one that is wanted to the smallest that monoio makes.
+/// From the preferred size down to monoio's minimum.
 const SIZES: [Ring; 3] = [
     Ring { entry_count: 4096, completion_count: 32_768 },
     Ring { entry_count: 1024, completion_count: 4096 },
@@ -33,7 +33,7 @@ impl Default for Ring {
 }
 
 impl Ring {
-    /// The largest ring of which `count` can be had at once.
+    /// The largest size at which `count` rings can be allocated.
     pub(crate) fn find(count: u16) -> io::Result<Self> {
         let mut refused = io::Error::from_raw_os_error(libc::ENOMEM);
         for ring in SIZES {
@@ -49,17 +49,17 @@ impl Ring {
         Err(refused)
     }
 
-    /// Whether it is smaller than wanted.
+    /// Whether this is below the preferred size.
     pub fn is_small(self) -> bool {
         self != Self::default()
     }
 
-    /// Makes one: with the flags that save work, or without where the kernel lacks one (before 6.0).
+    /// Creates a ring with optimization flags, or without them on kernels before 6.0.
     ///
-    /// COOP_TASKRUN keeps completions from interrupting the thread: they wait for its next system call.
-    /// That saves 18 % of an echo (6.3 to 5.2 µs), because waiting for readability makes more of them
-    /// than waiting with a read. DEFER_TASKRUN must not be set: with it, all of monoio's I/O stops
-    /// while any task is ready.
+    /// COOP_TASKRUN defers completions to the thread's next system call instead of interrupting it.
+    /// That saves 18 % per echo (6.3 to 5.2 µs), because polling for readability produces more
+    /// completions than pending reads do. DEFER_TASKRUN must not be set: it stalls all monoio I/O
+    /// while any task is runnable.
     pub(crate) fn build<T>(self, make: impl Fn(&Builder, u32) -> io::Result<T>) -> io::Result<T> {
         let mut plain = IoUring::builder();
         plain.setup_cqsize(self.completion_count);

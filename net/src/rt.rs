@@ -1,13 +1,14 @@
-//! The runtime, as the rest of the crate sees it: spawn, sleep, sockets.
+//! A thin layer over monoio: tasks, timers and sockets.
 //!
-//! monoio 0.2.4 has three habits that this crate works around, all in one place each:
-//! - A task that wakes itself goes to the front of the run queue and starves the others. So no
-//!   task of ours wakes itself: the driver yields through a second task or through an eventfd
-//!   ([`crate::driver`]).
-//! - Timers and foreign wakers are served only when the run queue is empty. So the driver lets it
-//!   run empty every few turns, however busy it is.
-//! - A dropped read loses bytes and a dropped accept leaks a descriptor. So each is awaited by a task
-//!   of its own, and ends when its socket is shut down. Only HTTP drops a read, with its connection.
+//! This crate works around three behaviours of monoio 0.2.4:
+//! - A task that wakes itself goes to the front of the run queue and starves the others. The driver
+//!   therefore yields through a relay task or an eventfd ([`crate::driver`]), and no task wakes
+//!   itself.
+//! - Timers and cross-thread wakers are polled only when the run queue is empty, so the driver
+//!   empties it every few turns.
+//! - A cancelled read loses bytes and a cancelled accept leaks a descriptor. Each therefore runs in
+//!   its own task until the socket is shut down. Only HTTP cancels a read, when it drops the
+//!   connection.
 
 use std::{
     cell::UnsafeCell,
@@ -28,10 +29,10 @@ use monoio::{
 
 use crate::{probe::DriverKind, ring::Ring};
 
-/// Epoll events taken at once.
+/// Maximum events per epoll call.
 const EVENT_COUNT: u32 = 4096;
 
-/// A runtime of one thread.
+/// A single-threaded runtime.
 pub(crate) type Runtime = FusionRuntime<TimeDriver<IoUringDriver>, TimeDriver<LegacyDriver>>;
 
 /// Builds the runtime of the calling thread.
@@ -53,13 +54,13 @@ pub(crate) fn build(kind: DriverKind, ring: Ring) -> io::Result<Runtime> {
     }
 }
 
-/// Runs a future on this thread, beside the caller.
+/// Spawns a detached task on this thread.
 pub(crate) fn spawn(future: impl Future<Output = ()> + 'static) {
     drop(monoio::spawn(future));
 }
 
-/// Runs a future as far as it gets at once, and what is left of it beside the caller. Returns whether something is.
-/// It must not begin with a timer: that of monoio keeps the first waker that it sees, which wakes nobody here.
+/// Polls a future once and spawns it if it is pending. Returns whether it was spawned. The future
+/// must not start with a timer: monoio's timers keep their first waker, which is a no-op here.
 pub(crate) fn begin(future: impl Future<Output = ()> + 'static) -> bool {
     let mut future = Box::pin(future);
     let is_left = future.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending();
@@ -69,7 +70,7 @@ pub(crate) fn begin(future: impl Future<Output = ()> + 'static) -> bool {
     is_left
 }
 
-/// Whether an operation may just be tried again.
+/// Whether the operation can be retried.
 pub(crate) fn is_passing(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
@@ -80,10 +81,10 @@ pub(crate) struct ReadHalf(OwnedReadHalf<TcpStream>);
 /// The writing end of a connection. Dropping it sends FIN.
 pub(crate) struct WriteHalf(OwnedWriteHalf<TcpStream>);
 
-/// Keeps the descriptor of a connection open when its halves are gone. The number of a closed one may be anybody's.
+/// Keeps a descriptor open after both halves are dropped, so that its number cannot be reused.
 pub(crate) struct Socket(Rc<UnsafeCell<TcpStream>>);
 
-/// Takes a connection apart. Each half may be used while an operation of the other is under way.
+/// Splits a connection into halves that can be used concurrently.
 pub(crate) fn split(stream: TcpStream) -> (ReadHalf, WriteHalf) {
     let shared = Rc::new(UnsafeCell::new(stream));
     (ReadHalf(OwnedReadHalf(Rc::clone(&shared))), WriteHalf(OwnedWriteHalf(shared)))
@@ -98,13 +99,13 @@ impl ReadHalf {
         self.0.read(buffer)
     }
 
-    /// Reads into the buffer that all connections of a shard share: waiting holds no buffer.
-    /// When it returns `size`, the bytes stand in the buffer until the caller's next await.
+    /// Reads into the shard's shared buffer, so that a pending read needs none of its own. The
+    /// bytes are valid until the caller's next await.
     pub(crate) async fn read_shared(&mut self, buffer: &SharedBuffer) -> io::Result<usize> {
         self.0.read(SharedBuffer(Rc::clone(&buffer.0))).await.0
     }
 
-    /// Waits until there are bytes or the end. Holds no buffer.
+    /// Waits for data or EOF without holding a buffer.
     #[expect(unsafe_code, reason = "monoio's read half hides `readable`")]
     pub(crate) async fn readable(&self) -> io::Result<()> {
         // SAFETY: the halves are !Send, so only this thread gets here. `TcpStream` promises
@@ -115,12 +116,12 @@ impl ReadHalf {
     }
 }
 
-/// One buffer for all connections of a shard. Exists on epoll only, where monoio receives in the
-/// moment in which the reading task runs, and never behind its back.
+/// A read buffer shared by a shard's connections. Exists only on epoll, where monoio receives only
+/// while the reading task is polled.
 pub(crate) struct SharedBuffer(Rc<UnsafeCell<Box<[u8]>>>);
 
 impl SharedBuffer {
-    /// `None` on io_uring, where the kernel writes whenever it likes.
+    /// Returns `None` on io_uring, where the kernel writes asynchronously.
     pub(crate) fn new(kind: DriverKind, size: usize) -> Option<Self> {
         match kind {
             DriverKind::IoUring => None,
@@ -131,19 +132,19 @@ impl SharedBuffer {
         }
     }
 
-    /// Looks at the first `size` bytes.
+    /// Passes the first `size` bytes to `inspect`.
     #[expect(unsafe_code, reason = "the cell is shared with reads that wait")]
     pub(crate) fn with<T>(&self, size: usize, look: impl FnOnce(&[u8]) -> T) -> T {
-        // SAFETY: the cell is !Sync, so only this thread gets here. Nothing writes to it but a
-        // `recv` in a poll of a reading task, and `look` polls nothing.
+        // SAFETY: the cell is !Sync, so only this thread accesses it. It is written only by `recv`
+        // while a read task is polled, and `inspect` polls nothing.
         let bytes: &[u8] = unsafe { &*self.0.get() };
         look(bytes.get(..size).unwrap_or_default())
     }
 }
 
-// SAFETY: the pointer is to a box that lives as long as this clone of the Rc and never moves, all
-// of it is initialised, and on epoll (the only driver on which a value exists) monoio writes
-// through it in its poll only, when nobody looks (see `with`).
+// SAFETY: the pointer refers to a fully initialized box that never moves and lives as long as this
+// Rc clone. Values exist only on epoll, where monoio writes only during a poll, when no reference
+// exists (see `with`).
 #[expect(unsafe_code, reason = "the trait promises a stable address")]
 unsafe impl IoBufMut for SharedBuffer {
     fn write_ptr(&mut self) -> *mut u8 {
@@ -188,7 +189,7 @@ impl WriteHalf {
         Socket(Rc::clone(&self.0.0))
     }
 
-    /// Sends a whole buffer, and gives it back. `on_sent` hears of each send how many bytes it took.
+    /// Sends the entire buffer and returns it. `on_sent` receives the size of each send.
     pub(crate) async fn write_all(
         &mut self,
         mut buffer: Vec<u8>,
@@ -218,17 +219,16 @@ impl WriteHalf {
     }
 }
 
-/// Waits until an eventfd of another thread is readable, again and again.
+/// Waits for an eventfd written by another thread.
 pub(crate) struct EventStream(TcpStream);
 
 impl EventStream {
-    /// Takes a descriptor of an eventfd. (monoio polls any descriptor; its stream type is the only
-    /// one that may be made from one on both drivers.)
+    /// Wraps an eventfd. monoio can poll any descriptor, but only its stream type can be built from
+    /// one on both drivers.
     pub(crate) fn new(event: OwnedFd) -> io::Result<Self> {
         TcpStream::from_std(event.into()).map(Self)
     }
 
-    /// Waits.
     pub(crate) async fn readable(&self) -> io::Result<()> {
         self.0.readable(false).await
     }

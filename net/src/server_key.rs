@@ -1,5 +1,5 @@
-//! The key that a node's TLS signs with, and whether a certificate is its own: also of the kinds that
-//! `openssl` makes and rustls leaves out, keys on the curve P-521 and certificates of version 1.
+//! Loads the TLS signing key and checks that it matches the certificate. Adds P-521 keys and X.509
+//! v1 certificates, which `openssl` generates but rustls does not support.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(crate) fn certified(
     let certified = CertifiedKey::new(chain, key);
     match certified.keys_match() {
         Ok(()) | Err(Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => Ok(certified),
-        // rustls reads version 3 only. The public key stands in the others as it is, too.
+        // rustls parses only v3. Other versions also contain the public key verbatim.
         Err(Error::InvalidCertificate(_)) if holds_key(&certified) => Ok(certified),
         Err(error) => Err(error),
     }

@@ -1,4 +1,4 @@
-//! Bounds and times of a shard's I/O. Immutable for a process.
+//! Per-shard I/O limits and timeouts, fixed for the life of the process.
 
 use jindou_core::budget::Budget;
 
@@ -9,31 +9,29 @@ use crate::{mesh::MeshSettings, ring::Ring};
 pub struct NetSettings {
     /// The shard's memory budget, for link output.
     pub budget: Budget,
-    /// Output that may wait for one connection; with more it is closed (a slow reader costs only
-    /// itself).
+    /// Maximum queued output per connection. A slow consumer that exceeds it is disconnected.
     pub output_size_max: usize,
-    /// Output that may wait for all connections of a shard.
+    /// Maximum queued output across a shard's connections.
     pub output_total_size_max: usize,
-    /// What a connection may hold even when the shard's total is used up.
+    /// Output allowed per connection even when the shard's limit is reached.
     pub output_fair_size: usize,
-    /// Bytes that one turn takes from all connections; those that come later wait for the next.
+    /// Bytes read per turn across all connections.
     pub inbox_size_max: usize,
-    /// Accepts under way at once per listening socket on io_uring, each with a descriptor when it
-    /// ends. On epoll one task takes all that wait.
+    /// Concurrent accepts per listener on io_uring; each yields a descriptor. On epoll one task
+    /// accepts all.
     pub accept_count: usize,
-    /// How long a closing connection may take to send what was written to it, and its peer to
-    /// close.
+    /// Timeout for a graceful close: flushing output and waiting for the peer's FIN.
     pub close_ms: u64,
-    /// How long a client may take nothing of what waits for it.
+    /// Timeout for a client that stops reading queued output.
     pub stall_ms: u32,
-    /// How long the TLS handshake of a client may take.
+    /// Client TLS handshake timeout.
     pub handshake_ms: u64,
-    /// TLS handshakes of a shard under way; with more the oldest is cut off. One holds up to about
-    /// 100 KiB if its client wants.
+    /// Concurrent TLS handshakes per shard; beyond it the oldest is aborted. A client can make one
+    /// hold about 100 KiB.
     pub handshake_count_max: usize,
-    /// How long a drain may take before everything that is open is cut off.
+    /// Drain timeout, after which all connections are closed.
     pub drain_ms: u64,
-    /// How long nothing may happen before a drain counts as finished.
+    /// Idle time after which a drain is complete.
     pub quiet_ms: u64,
     /// The shard's ring on io_uring, from [`crate::probe`].
     pub ring: Ring,

@@ -23,24 +23,22 @@ use crate::{
     wake::ShardWaker,
 };
 
-/// How many shards, where, and on which driver.
+/// Shard count, CPU placement and I/O driver.
 #[derive(Clone, Debug)]
 pub struct ShardsSettings {
     /// Shards: at least 1, at most 1024.
     pub shard_count: u16,
-    /// The CPUs to pin them to, in turn ([`pin::allowed_cpus`]); empty: they are not pinned.
+    /// CPUs assigned round-robin ([`crate::allowed_cpus`]). Empty disables pinning.
     pub cpus: Vec<usize>,
     /// From [`crate::probe::probe`].
     pub driver: DriverKind,
-    /// Bounds and times.
     pub net: NetSettings,
 }
 
-/// What a shard's thread starts with.
+/// The resources passed to a shard's thread.
 #[derive(Debug)]
 pub struct ShardContext {
     pub shard: ShardId,
-    /// How many there are.
     pub shard_count: u16,
     /// The CPU that its thread is pinned to.
     pub cpu: Option<usize>,
@@ -54,17 +52,17 @@ pub struct ShardContext {
     pub(crate) mesh: Mesh,
 }
 
-/// Why the shards ended other than by a drain.
+/// An abnormal shard exit.
 #[derive(Debug, thiserror::Error)]
 pub enum ShardError {
     /// A shard's thread could not start.
     #[error("shard {shard} cannot start: {source}")]
     Start { shard: u16, source: io::Error },
-    /// A shard's thread panicked. Its state is lost, so the process must end.
+    /// A shard's thread panicked. Its state is lost, so the process must exit.
     #[error("shard {shard} failed: {text}")]
     Panicked {
         shard: u16,
-        /// What the panic said.
+        /// The panic message.
         text: String,
     },
 }
@@ -140,7 +138,7 @@ where
                         Err(ShardError::Panicked { shard, text: text_of(panic.as_ref()) })
                     }
                 };
-                // Nobody listens any more when the process is ending already.
+                // The receiver is gone if the process is already exiting.
                 let _ = sender.send((shard, end));
             })
             .map_err(|source| ShardError::Start { shard, source })?;
@@ -149,7 +147,7 @@ where
     Ok(Shards { threads, ends, stop, wakers, counters })
 }
 
-/// What a thread needs to make its context.
+/// The inputs from which a thread builds its context.
 struct Seed {
     shard: ShardId,
     shard_count: u16,
@@ -205,7 +203,7 @@ fn text_of(panic: &(dyn Any + Send)) -> String {
 }
 
 impl Shards {
-    /// Stops all of them.
+    /// Returns the shutdown handle.
     pub fn stop(&self) -> Stop {
         self.stop.clone()
     }
@@ -215,13 +213,13 @@ impl Shards {
         self.wakers.get(usize::from(shard.0)).cloned()
     }
 
-    /// What each shard has counted, by shard.
+    /// Counters, indexed by shard.
     pub fn counters(&self) -> &[Arc<Counters>] {
         &self.counters
     }
 
-    /// Waits until every shard has ended, or one has failed: then the others are in an unknown
-    /// state and the process must end.
+    /// Waits until all shards exit or one fails. After a failure the others are in an unknown
+    /// state, and the process must exit.
     pub fn wait(self) -> Result<(), ShardError> {
         for _ in 0..self.threads.len() {
             match self.ends.recv() {

@@ -1,4 +1,4 @@
-//! Telling every shard of a node to drain and stop.
+//! Graceful shutdown of all shards.
 
 use std::sync::{
     Arc,
@@ -7,17 +7,17 @@ use std::sync::{
 
 use crate::wake::ShardWaker;
 
-/// Tells every shard of a node to drain and stop. From any thread; cheap to clone.
+/// Drains and stops all shards of a node. Usable from any thread; cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Stop(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     is_draining: AtomicBool,
-    /// Shards that have nothing left to do.
+    /// The number of idle shards.
     quiet_count: AtomicUsize,
-    /// All of them had, at one moment. One may wait for another, so all stop together: whatever
-    /// comes to one of them from then on.
+    /// Set once all shards were idle at the same time. They depend on each other, so all stop
+    /// together, even if more work arrives.
     is_over: AtomicBool,
     wakers: Arc<[ShardWaker]>,
 }
@@ -32,9 +32,9 @@ impl Stop {
         }))
     }
 
-    /// Starts the drain on every shard: nothing is accepted any more, the machines get
-    /// [`jindou_core::effect::Event::Drain`], and when all shards are quiet, or after
-    /// [`crate::NetSettings::drain_ms`], every driver returns. Further calls change nothing.
+    /// Starts the drain: listeners close and each state machine receives
+    /// [`jindou_core::effect::Event::Drain`]. The drivers return when all shards are idle, or after
+    /// [`crate::NetSettings::drain_ms`]. Idempotent.
     pub fn drain(&self) {
         self.0.is_draining.store(true, Ordering::Release);
         for waker in self.0.wakers.iter() {
@@ -47,7 +47,7 @@ impl Stop {
         self.0.is_draining.load(Ordering::Acquire)
     }
 
-    /// Notes that the calling shard has become quiet, or is not any more.
+    /// Records a change in the calling shard's idle state.
     pub(crate) fn set_quiet(&self, was: bool, is: bool) {
         match (was, is) {
             (false, true) => {
@@ -60,8 +60,7 @@ impl Stop {
         }
     }
 
-    /// A shard has rested, or its time is up: it ends if all are quiet, or at once. All others end
-    /// with it.
+    /// Completes the drain for all shards if all are idle or `force` is set.
     pub(crate) fn end(&self, at_once: bool) {
         let is_quiet = self.0.quiet_count.load(Ordering::Acquire) >= self.0.wakers.len();
         if (is_quiet || at_once) && !self.0.is_over.swap(true, Ordering::AcqRel) {

@@ -1,6 +1,7 @@
-//! The few system calls that neither std nor socket2 nor monoio offers in a safe form.
+//! System calls that std, socket2 and monoio do not expose safely.
 //!
-//! Give them the owner of a descriptor. A bare number compiles too, but once it is closed it may be somebody else's.
+//! Pass the owner of a descriptor. A raw descriptor also compiles, but may have been closed and
+//! reused.
 
 #![expect(
     unsafe_code,
@@ -20,7 +21,7 @@ fn check(result: libc::c_int) -> io::Result<libc::c_int> {
 
 /// A new eventfd: not blocking, closed on exec, counter 0.
 pub(crate) fn event_fd() -> io::Result<OwnedFd> {
-    // SAFETY: takes no pointer; the new descriptor belongs to nobody else.
+    // SAFETY: no pointers are passed, and the new descriptor has no other owner.
     unsafe {
         let fd = check(libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK))?;
         Ok(OwnedFd::from_raw_fd(fd))
@@ -32,11 +33,11 @@ pub(crate) fn event_fd() -> io::Result<OwnedFd> {
 pub(crate) enum Direction {
     /// Reading; on a listening socket: accepting.
     Read,
-    /// Both: pending reads and sends of the socket return at once.
+    /// Both directions. Pending reads and sends return immediately.
     Both,
 }
 
-/// Ends directions of a socket. Errors are of no use to callers: the socket is being given up.
+/// Shuts a socket down. Errors are ignored because the socket is being discarded.
 pub(crate) fn shutdown(socket: &impl AsRawFd, direction: Direction) {
     let how = match direction {
         Direction::Read => libc::SHUT_RD,
@@ -46,7 +47,7 @@ pub(crate) fn shutdown(socket: &impl AsRawFd, direction: Direction) {
     unsafe { libc::shutdown(socket.as_raw_fd(), how) };
 }
 
-/// Sets an option of a socket that is a number. An error leaves things as they were.
+/// Sets an integer socket option, ignoring errors.
 fn set_option(
     socket: &impl AsRawFd,
     level: libc::c_int,
@@ -58,7 +59,7 @@ fn set_option(
     unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const value).cast(), 4) };
 }
 
-/// Has the kernel end a connection whose peer takes nothing of what waits for it for so long, in ms.
+/// Makes the kernel close a connection whose peer accepts no data for `ms` milliseconds.
 pub(crate) fn end_stalled(socket: &impl AsRawFd, ms: u32) {
     set_option(socket, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, ms);
 }
@@ -80,23 +81,23 @@ pub(crate) fn acked_size(socket: &impl AsRawFd) -> u64 {
     acked_size
 }
 
-/// Has a socket count as readable when it holds so many bytes, or its end.
+/// Makes a socket readable only with at least `size` bytes or at EOF.
 pub(crate) fn wake_at(socket: &impl AsRawFd, size: usize) {
     set_option(socket, libc::SOL_SOCKET, libc::SO_RCVLOWAT, size);
 }
 
-/// Keeps a descriptor from programs that this process starts.
+/// Prevents child processes from inheriting a descriptor.
 pub(crate) fn close_on_exec(socket: &impl AsRawFd) {
     // SAFETY: takes no pointer. It fails only for a descriptor that is not open.
     unsafe { libc::fcntl(socket.as_raw_fd(), libc::F_SETFD, libc::FD_CLOEXEC) };
 }
 
-/// Receives what has come, as far as the buffer has room, and waits for nothing.
+/// Receives into the buffer's spare capacity without blocking.
 pub(crate) fn receive(socket: &impl AsRawFd, buffer: &mut Vec<u8>) -> io::Result<usize> {
     receive_with(socket, buffer, libc::MSG_DONTWAIT)
 }
 
-/// The same, and leaves it in the socket.
+/// Like [`receive`], but leaves the data in the socket.
 pub(crate) fn peek(socket: &impl AsRawFd, buffer: &mut Vec<u8>) -> io::Result<usize> {
     receive_with(socket, buffer, libc::MSG_DONTWAIT | libc::MSG_PEEK)
 }
@@ -107,7 +108,7 @@ fn receive_with(
     flags: libc::c_int,
 ) -> io::Result<usize> {
     let room = buffer.spare_capacity_mut();
-    // SAFETY: the kernel writes into that room only, and says how much of it.
+    // SAFETY: the kernel writes only to the spare capacity and returns the initialized length.
     unsafe {
         let size = libc::recv(socket.as_raw_fd(), room.as_mut_ptr().cast(), room.len(), flags);
         let size = usize::try_from(size).map_err(|_| io::Error::last_os_error())?;
@@ -116,7 +117,7 @@ fn receive_with(
     }
 }
 
-/// Sends as much as the kernel takes at once, and waits for nothing.
+/// Sends without blocking; the send may be partial.
 pub(crate) fn send(socket: &impl AsRawFd, bytes: &[u8]) -> io::Result<usize> {
     let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
     // SAFETY: the kernel reads these bytes only.
@@ -124,14 +125,14 @@ pub(crate) fn send(socket: &impl AsRawFd, bytes: &[u8]) -> io::Result<usize> {
     usize::try_from(size).map_err(|_| io::Error::last_os_error())
 }
 
-/// The same of several pieces.
+/// The vectored form of [`send`].
 pub(crate) fn send_parts(socket: &impl AsRawFd, parts: &[IoSlice<'_>]) -> io::Result<usize> {
     // SAFETY: the descriptor is open as long as the borrow lives.
     let socket = unsafe { BorrowedFd::borrow_raw(socket.as_raw_fd()) };
     SockRef::from(&socket).send_vectored_with_flags(parts, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
 }
 
-/// A second descriptor of a socket.
+/// Duplicates a descriptor.
 pub(crate) fn duplicate(socket: &impl AsRawFd) -> io::Result<OwnedFd> {
     // SAFETY: the descriptor is open as long as the borrow lives.
     unsafe { BorrowedFd::borrow_raw(socket.as_raw_fd()) }.try_clone_to_owned()
@@ -159,13 +160,13 @@ pub(crate) fn set_affinity(cpus: &[usize]) -> io::Result<()> {
     Ok(())
 }
 
-/// Has this thread get less of a CPU than others that want it.
+/// Increases this thread's nice value.
 pub(crate) fn lower_priority(steps: i32) {
     // SAFETY: takes no pointer. On Linux the priority is that of the calling thread.
     unsafe { libc::nice(steps) };
 }
 
-/// Sets how long this thread, and those that it starts, run on a CPU that others want, in ns.
+/// Sets the scheduler time slice of this thread and those it spawns.
 pub(crate) fn set_turn(ns: u64) -> io::Result<()> {
     const SIZE: u32 = 48;
     // SAFETY: both calls read or write one local structure of this size.

@@ -1,18 +1,18 @@
-//! Waking a parked shard from another thread.
+//! Wakes a parked shard from another thread.
 //!
 //! ```text
 //!   producer                               consumer (the shard's driver)
 //!   publish into a queue                   parked = true
-//!   news = true                            fence
-//!   fence                                  news? ── yes ──► parked = false, look into every queue
+//!   work = true                            fence
+//!   fence                                  work? ── yes ──► parked = false, poll every queue
 //!   parked? ── no ──► done                     │ no
 //!      │ yes                                   │
 //!   swap(false) was true? write eventfd        await the eventfd
 //! ```
 //!
-//! Either the producer sees `parked`, or the consumer sees `news`: the two fences leave no third case (tested
-//! with loom below). While the shard is awake a wake-up is two swaps and a load, and a turn without news looks
-//! into no queue; waking a parked core costs 7–9 µs whatever the mechanism.
+//! The fences guarantee that the producer sees `parked` or the consumer sees `work` (tested with
+//! loom below). While the shard is awake, a wake-up costs two swaps and a load, and a turn without
+//! `work` polls no queue. Waking a parked core costs 7–9 µs with any mechanism.
 
 use std::{
     fmt,
@@ -27,7 +27,7 @@ use std::{
 
 use crate::{counters::Counters, sys};
 
-/// The flag of the protocol, so that loom can put its own atomics in.
+/// An atomic flag, abstracted so that loom can substitute its own.
 pub(crate) trait Flag {
     fn load(&self) -> bool;
     fn store(&self, value: bool);
@@ -53,7 +53,8 @@ impl Flag for AtomicBool {
     }
 }
 
-/// Whether the consumer sleeps or is about to, and whether something was published since it last looked.
+/// Whether the consumer is parked or about to park, and whether work was published since its last
+/// poll.
 #[derive(Debug, Default)]
 pub(crate) struct Parking<F> {
     is_parked: F,
@@ -61,29 +62,29 @@ pub(crate) struct Parking<F> {
 }
 
 impl<F: Flag> Parking<F> {
-    /// Consumer: from here on producers write the eventfd. It must ask for news once more before
-    /// waiting for it.
+    /// Consumer: makes producers write the eventfd. Check for work once more before waiting.
     pub(crate) fn announce(&self) {
         self.is_parked.store(true);
         F::fence();
     }
 
-    /// Consumer: awake, producers need not write.
+    /// Consumer: producers no longer need to write the eventfd.
     pub(crate) fn awake(&self) {
         self.is_parked.store(false);
     }
 
-    /// Whoever has published something, or has left something: the queues are worth a look.
+    /// Signals that a queue has new or remaining items.
     pub(crate) fn add_news(&self) {
         self.has_news.swap(true);
     }
 
-    /// Consumer: whether to look into the queues now.
+    /// Consumer: clears the signal and returns whether to poll the queues.
     pub(crate) fn take_news(&self) -> bool {
         self.has_news.load() && self.has_news.swap(false)
     }
 
-    /// Producer, after publishing: whether to write the eventfd. Of many producers one does.
+    /// Producer, after publishing: whether to write the eventfd. True for only one of several
+    /// producers.
     pub(crate) fn must_wake(&self) -> bool {
         self.add_news();
         F::fence();
@@ -102,7 +103,7 @@ impl EventFd {
 
     /// Makes it readable.
     pub(crate) fn write(&self) {
-        // Fails only when the counter is at its end, and then it is readable anyway.
+        // Fails only if the counter is saturated, in which case it is already readable.
         let _ = (&self.0).write(&1_u64.to_ne_bytes());
     }
 
@@ -213,7 +214,7 @@ mod tests {
             for thread in threads {
                 assert!(thread.join().is_ok());
             }
-            // Whatever the consumer missed before it went to sleep must have rung the bell.
+            // Any item that the consumer missed before parking must have signalled the eventfd.
             assert!(seen == producers || world.event.load(Ordering::Acquire));
         });
     }

@@ -1,5 +1,5 @@
-//! A node that is out of descriptors goes on serving, and accepts again when some come back. In a
-//! process of its own, because the limit is the process's; the clients live in a second one.
+//! A node that runs out of descriptors keeps serving, and accepts again once some are freed. The
+//! limit is per process, so the node and the clients run in separate processes.
 
 #![expect(unsafe_code, clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
@@ -15,7 +15,7 @@ use common::{Plan, check_echo, connect, drivers, echo};
 const COUNT: usize = 300;
 const ADDRESS: &str = "JINDOU_TEST_ADDRESS";
 
-/// The second process: connects, waits, gives up two thirds, uses the others.
+/// The client process: connects, waits, closes two thirds of its connections and uses the rest.
 #[test]
 fn clients() {
     let Ok(address) = std::env::var(ADDRESS) else {

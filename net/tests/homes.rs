@@ -1,4 +1,5 @@
-//! Connections go to the shards that their first bytes name, and lose none of these.
+//! Shard affinity: connections move to the shard selected by their first bytes, without losing
+//! data.
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
@@ -23,10 +24,10 @@ use jindou_net::{Admission, DriverKind, Homes};
 
 const SHARD_COUNT: u16 = 3;
 
-/// What was looked at last.
+/// The most recently peeked bytes.
 type Seen = Arc<Mutex<Vec<u8>>>;
 
-/// The digit behind the first `>` names the shard.
+/// The digit after the first `>` selects the shard.
 fn plan(driver: DriverKind, admission: Admission, patience: Duration) -> (Plan, Seen) {
     let seen = Seen::default();
     let last = seen.clone();
@@ -74,7 +75,7 @@ fn first_bytes_may_come_in_pieces() {
             wait_until(|| *seen.lock().unwrap() == header.as_bytes(), || format!("{driver:?}"));
             stream.write_all(b">1").unwrap();
             assert_eq!(read(&mut stream, 11), format!("{header}>1").as_bytes(), "{driver:?}");
-            // Fewer bytes than were waited for wake the shard again.
+            // The low-water mark has been reset.
             check_echo(&mut stream, b"x");
             streams.push(stream);
         }
@@ -128,7 +129,7 @@ fn one_that_tells_its_shard_in_a_drain_is_closed_unread() {
                 echo(now, inbox, outbox)
             }
         });
-        // A request under way keeps the drain from ending.
+        // An in-flight request keeps the drain from completing.
         let mut busy = connect(node.http);
         let head =
             "POST / HTTP/1.1\r\nhost: t\r\ncontent-length: 1\r\nexpect: 100-continue\r\n\r\n";

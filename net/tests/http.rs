@@ -16,7 +16,7 @@ fn nodes() -> Vec<Node> {
     drivers().into_iter().map(|driver| Plan::new(driver, 1).start(|_| echo)).collect()
 }
 
-/// Reads one answer with a Content-Length: status line, body.
+/// Reads one response with a Content-Length. Returns the status line and body.
 fn answer(stream: &mut TcpStream) -> (String, String) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -36,7 +36,8 @@ fn ask(stream: &mut TcpStream, request: &str) -> (String, String) {
     answer(stream)
 }
 
-/// Sends the head of a request with a body of one byte, and waits until the service asks for that.
+/// Sends the headers of a request with a one-byte body, and waits until the service starts reading
+/// it.
 fn begin(node: &Node) -> TcpStream {
     let mut stream = connect(node.http);
     let head =
@@ -57,7 +58,7 @@ fn requests_of_one_connection_are_answered_in_order() {
         let (_, body) =
             ask(&mut stream, "POST /p HTTP/1.1\r\nhost: t\r\ncontent-length: 5\r\n\r\nhello");
         assert_eq!(body, "POST /p  5");
-        // Three at once.
+        // Three pipelined requests.
         stream
             .write_all(
                 b"GET /slow HTTP/1.1\r\nhost: t\r\n\r\n\
@@ -94,7 +95,7 @@ fn a_body_may_come_in_pieces() {
     }
 }
 
-/// Around the sizes of reads and of copied sends, and more than the kernel keeps for both sides.
+/// Sizes around the read and copy thresholds, and above the kernel's socket buffers.
 #[test]
 fn bodies_and_answers_of_all_sizes_arrive_as_they_were_sent() {
     for node in nodes() {
@@ -115,18 +116,18 @@ fn too_large_a_body_is_refused_before_it_is_read() {
         let mut plan = Plan::new(driver, 1);
         plan.http.body_size_max = 1000;
         let node = plan.start(|_| echo);
-        // Announced: nothing of it is sent at all.
+        // With Content-Length: rejected before any of the body is sent.
         let mut stream = connect(node.http);
         let request = "POST / HTTP/1.1\r\nhost: t\r\ncontent-length: 68719476736\r\n\r\n";
         assert_eq!(ask(&mut stream, request).0, "http/1.1 413 payload too large");
         assert!(is_closed(&mut stream));
-        // In chunks: refused when the bound is passed.
+        // Chunked: rejected once the limit is exceeded.
         let mut stream = connect(node.http);
         let head = "POST / HTTP/1.1\r\nhost: t\r\ntransfer-encoding: chunked\r\n\r\n";
         let chunk = format!("258\r\n{}\r\n", "y".repeat(600));
         let status = ask(&mut stream, &format!("{head}{chunk}{chunk}")).0;
         assert_eq!(status, "http/1.1 413 payload too large");
-        // The bound itself is fine.
+        // A body exactly at the limit is accepted.
         let mut stream = connect(node.http);
         let request = format!(
             "POST / HTTP/1.1\r\nhost: t\r\ncontent-length: 1000\r\n\r\n{}",
@@ -185,7 +186,7 @@ fn what_is_not_http_is_refused_and_the_next_one_served() {
     }
 }
 
-/// Old clients write a line end behind a body; others write the beginning of their next request.
+/// Old clients send CRLF after a body; others send the start of their next request.
 #[test]
 fn bytes_behind_a_request_keep_no_answer_back() {
     for node in nodes() {
@@ -228,7 +229,8 @@ fn a_head_that_cannot_be_read_is_told_why() {
     }
 }
 
-/// What is judged by its head takes nothing of the body, and whoever still sends it hears why.
+/// A request rejected by its headers buffers no body, and a client that keeps sending still
+/// receives the error.
 #[test]
 fn an_upload_that_is_refused_by_its_head_holds_no_memory_and_hears_the_answer() {
     for driver in drivers() {
@@ -270,7 +272,7 @@ fn who_takes_nothing_of_an_answer_is_cut_off() {
         plan.http.stall_ms = 300;
         let node = plan.start(|_| echo);
         let mut stream = connect(node.http);
-        // More than the kernel keeps for both sides.
+        // Larger than the kernel's socket buffers.
         let request = b"GET /large HTTP/1.1\r\nhost: t\r\n\r\n";
         stream.write_all(request).unwrap();
         node.wait_for(1, |counters| counters.http_requests.get());
@@ -311,7 +313,7 @@ fn a_connection_that_stays_silent_is_closed_though_a_read_waits() {
         let node = plan.start(|_| echo);
         let mut stream = connect(node.http);
         assert!(is_closed(&mut stream));
-        // The kernel lists a socket that no process has with inode 0.
+        // The kernel lists orphaned sockets with inode 0.
         let ends =
             [node.http, stream.local_addr().unwrap()].map(|end| format!(":{:04X}", end.port()));
         let is_held = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
@@ -342,21 +344,21 @@ fn a_request_under_way_is_answered_in_a_drain() {
 fn a_drain_waits_for_an_answer_that_is_on_its_way() {
     for mut node in nodes() {
         let (mut stream, mut other) = (connect(node.http), connect(node.http));
-        // More than the kernel keeps for both sides.
+        // Larger than the kernel's socket buffers.
         stream.write_all(b"GET /large HTTP/1.1\r\nhost: t\r\n\r\n").unwrap();
         node.wait_for(1, |counters| counters.http_requests.get());
         node.wait_for(2, |counters| counters.http_open.get());
         let shards = node.shards.take().unwrap();
         shards.stop().drain();
         assert!(is_closed(&mut other), "the drain has begun");
-        // A slow reader: a drain that sees nothing under way ends after a fifth of this.
+        // A slow reader. An idle drain would complete in a fifth of this time.
         std::thread::sleep(Duration::from_millis(500));
         assert_eq!(answer(&mut stream).1.len(), 64 << 20);
         shards.wait().unwrap();
     }
 }
 
-/// A client that keeps its connection for its next request looks for another node at once.
+/// Keep-alive clients can then switch to another node immediately.
 #[test]
 fn connections_without_a_request_are_closed_in_a_drain() {
     for driver in drivers() {
@@ -369,7 +371,7 @@ fn connections_without_a_request_are_closed_in_a_drain() {
         shards.stop().drain();
         assert!(is_closed(&mut idle));
         assert!(is_closed(&mut silent));
-        // The drain still waits for the one under way.
+        // The drain still waits for the in-flight request.
         busy.set_nonblocking(true).unwrap();
         assert_eq!(busy.peek(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
         busy.set_nonblocking(false).unwrap();

@@ -1,5 +1,5 @@
-//! Under a seccomp profile that forbids io_uring, as Docker's default one does, a node runs on
-//! epoll and says why. Each case in a process of its own, because a filter stays.
+//! A node falls back to epoll and reports the reason when seccomp blocks io_uring, as Docker's
+//! default profile does. Each case runs in its own process because filters cannot be removed.
 
 #![expect(unsafe_code, clippy::unwrap_used, reason = "tests")]
 
@@ -20,7 +20,7 @@ fn forbid(error: u32) {
         jf,
         k,
     };
-    // Reads the number of the call; 425, 426 and 427 are io_uring's on every architecture.
+    // Loads the system call number; 425 to 427 are io_uring on every architecture.
     let mut filter = [
         statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0),
         statement(libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K, 425, 0, 2),

@@ -27,7 +27,7 @@ use jindou_core::{
 };
 use jindou_net::{Driver, Handle, Machine, NetSettings, ShardContext, ShardsSettings, start};
 
-/// A drain that takes so long did not end by itself.
+/// The drain timeout. A drain that reaches it did not complete normally.
 const DRAIN_MS: u64 = 60_000;
 
 fn envelope(number: u64) -> Envelope {
@@ -106,14 +106,14 @@ fn full_rings_between_three_shards_lose_nothing() {
         wait_until(|| done.load(Ordering::SeqCst) == 3, || "the rings are stuck".to_owned());
         assert!(node.sum(|counters| counters.ring_full.get()) > 0);
         node.wait_for(COUNT * 6, |counters| counters.envelopes_in.get());
-        // Reading from clients had to stop meanwhile; now it goes on.
+        // Client reads were suspended by the backlog and have resumed.
         let mut stream = node.connect();
         stream.write_all(b"x").unwrap();
         node.wait_for(1, |counters| counters.bytes_in.get());
     }
 }
 
-/// Two shards play a token back and forth, both parked in between; a client watches.
+/// Two shards pass a token back and forth, parking in between.
 #[test]
 fn a_token_between_parked_shards_is_never_lost() {
     for driver in drivers() {
@@ -192,7 +192,7 @@ fn a_wake_up_is_never_lost() {
     }
 }
 
-/// A machine that always has more to do must starve neither sockets nor timers nor other threads.
+/// A state machine that always has more work must not starve sockets, timers or other threads.
 #[test]
 fn endless_work_starves_nobody() {
     for driver in drivers() {
@@ -202,7 +202,7 @@ fn endless_work_starves_nobody() {
         let ticks = Arc::new(AtomicU64::new(0));
         let (count, tick_count) = (Arc::clone(&seen), Arc::clone(&ticks));
         let mut plan = Plan::new(driver, 1);
-        // A drain cannot wait for such a machine to finish, only for its time to be over.
+        // This machine is never idle, so the drain always times out.
         plan.net.drain_ms = 100;
         let node = plan.start(move |handle: &Handle| {
             wakers.send(handle.waker()).unwrap();
@@ -246,7 +246,7 @@ fn endless_work_starves_nobody() {
 
 #[test]
 fn a_step_comes_when_the_machine_wants_one() {
-    // For the first nobody waits: a timer that stays there brings the others too late for any patience.
+    // The first delay is never awaited. If the timer stays armed for it, the others time out.
     const DELAYS_MS: [u64; 4] = [60_000, 200, 40, 120];
     for driver in drivers() {
         let node = Plan::new(driver, 1).start(|_| {
@@ -315,7 +315,7 @@ fn a_request_gets_its_own_reply() {
                 monoio::spawn(async move {
                     let to = Target::Shard(ShardId(u16::try_from(n).unwrap()));
                     let asked = handle.request(to, Request::Vars);
-                    // A caller that goes away must not hurt.
+                    // Dropping a request must be harmless.
                     drop(handle.request(Target::Shard(ShardId(7)), Request::Vars));
                     if matches!(asked.await, Reply::LastSeq(seq) if seq == n) {
                         count.fetch_add(1, Ordering::SeqCst);
@@ -412,7 +412,7 @@ fn a_drain_waits_for_callers_of_the_api_and_no_longer_than_its_time() {
         let mut plan = Plan::new(driver, 1);
         plan.net.drain_ms = 400;
         let mut node = plan.start(|handle: &Handle| {
-            // Nobody ever answers this one.
+            // This request never gets a reply.
             let asked = handle.request(Target::Shard(ShardId(0)), Request::Vars);
             monoio::spawn(asked);
             |_: Now, inbox: &mut Inbox, _: &mut Outbox| {
@@ -429,10 +429,10 @@ fn a_drain_waits_for_callers_of_the_api_and_no_longer_than_its_time() {
     }
 }
 
-/// A machine that never rests for as long as a drain wants it to, or always.
+/// A state machine that is either always idle or never idle long enough to complete a drain.
 struct Restless {
     begin: Instant,
-    /// `None`: it has nothing to do, ever.
+    /// `None` means always idle.
     last: std::cell::Cell<Option<u128>>,
 }
 
@@ -451,7 +451,7 @@ impl Machine for Restless {
     }
 }
 
-/// A shard that is left alone by the others waits for their answers, and nobody gives them.
+/// A shard that outlived the others would wait forever for their responses.
 #[test]
 fn shards_end_a_drain_together() {
     for driver in drivers() {

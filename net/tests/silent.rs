@@ -1,5 +1,5 @@
-//! Ten thousand connections that say nothing. The clients live in a second process, because both
-//! ends together may be more than one process may hold open.
+//! Ten thousand idle connections. The clients run in a second process, because both ends together
+//! could exceed the open file limit.
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
@@ -15,7 +15,7 @@ use common::{Plan, check_echo, connect, drivers, echo};
 const COUNT: u64 = 10_000;
 const ADDRESS: &str = "JINDOU_TEST_ADDRESS";
 
-/// The second process: connects, says so, waits for the end of its input, tries some.
+/// The client process: connects, reports readiness, waits for input and then tests a sample.
 #[test]
 fn clients() {
     let Ok(address) = std::env::var(ADDRESS) else {

@@ -58,7 +58,7 @@ fn nodes(pair: &CertifiedKey<KeyPair>) -> Vec<Node> {
     drivers().into_iter().map(|driver| plan(driver, pair).start(|_| echo)).collect()
 }
 
-/// A client that believes this certificate only, for the name `localhost`.
+/// A client that trusts only this certificate, for `localhost`.
 fn client(
     node: &Node,
     trusted: &CertificateDer<'_>,
@@ -71,7 +71,7 @@ fn client(
         .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
-    // Browsers say so on wss; it is no reason to refuse them.
+    // Browsers offer this for wss, and must be accepted.
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     let name = ServerName::try_from("localhost").unwrap();
     let connection = ClientConnection::new(Arc::new(config), name).unwrap();
@@ -149,7 +149,7 @@ fn a_handshake_may_come_byte_by_byte() {
     }
 }
 
-/// Counts what the machine hears of connections.
+/// Counts `Opened` and `Closed` events.
 fn counting(
     opened: &Arc<AtomicUsize>,
     closed: &Arc<AtomicUsize>,
@@ -195,7 +195,7 @@ fn what_is_no_tls_ends_and_the_machine_never_hears_of_it() {
             let _ = stream.read_to_end(&mut rest);
             assert!(rest.is_empty() || rest[0] == 0x15, "{rest:?}");
         }
-        // One who goes in the middle, and one who does not believe.
+        // One client disconnects mid-handshake; another does not trust the certificate.
         let mut stream = node.connect();
         stream.write_all(b"\x16\x03\x01\x02").unwrap();
         drop(stream);
@@ -210,7 +210,7 @@ fn what_is_no_tls_ends_and_the_machine_never_hears_of_it() {
         let mut client = self::client(&node, pair.cert.der(), &TLS12);
         check_echo(&mut client, b"hello");
         assert_eq!(opened.load(Ordering::Relaxed), 1);
-        // What is no record ends an open connection, and the machine hears so once.
+        // An invalid record closes an open connection and emits one `Closed` event.
         client.sock.write_all(b"\x17\x03\x03\x00\x10aaaaaaaaaaaaaaaa").unwrap();
         let mut rest = Vec::new();
         client.read_to_end(&mut rest).unwrap_err();
@@ -229,7 +229,7 @@ fn a_silent_handshake_has_a_time_and_many_of_them_keep_no_place_from_a_quick_one
         let node = plan.start(|_| echo);
         let mut silent: Vec<TcpStream> = (0..100).map(|_| node.connect()).collect();
         for stream in &mut silent {
-            // The oldest are cut already.
+            // The oldest have already been aborted.
             let _ = stream.write_all(b"\x16\x03\x01");
         }
         node.wait_for(80, |counters| counters.handshakes_cut.get());
@@ -263,7 +263,7 @@ fn both_ends_say_that_nothing_follows() {
         client.write_all(b"last words").unwrap();
         client.conn.send_close_notify();
         client.flush().unwrap();
-        // The answer to what came before, and an end that is no truncation.
+        // The pending response, then a clean close.
         let mut rest = Vec::new();
         client.read_to_end(&mut rest).unwrap();
         assert_eq!(rest, b"last words");
@@ -338,7 +338,8 @@ fn files_that_are_of_no_use_are_named() {
     assert!(cut.starts_with("a.crt: it has a BEGIN line without"), "{cut}");
 }
 
-/// Believes every certificate: what is tried is whether the node can show it, and sign with its key.
+/// Accepts every certificate. The test checks only that the node can present it and sign with its
+/// key.
 #[derive(Debug)]
 struct Trusting;
 
@@ -398,7 +399,7 @@ fn certificates_of_version_1_and_keys_on_p521_are_served() {
             check_echo(&mut StreamOwned::new(connection, node.connect()), b"hello");
         }
     }
-    // The key of another certificate is told as such, whatever the version.
+    // A mismatched key is reported for any certificate version.
     let other = pair("localhost").signing_key.serialize_pem();
     let chain = include_str!("fixtures/version1.crt");
     let error = ClientTls::new(pem("a.crt", chain), pem("a.key", &other)).unwrap_err().to_string();

@@ -1,47 +1,44 @@
-//! What a seed stands for: how large the cluster is, what is done to it, who uses it.
+//! Generates a case from a seed: cluster size, faults and workload.
 
 use jindou_core::entry::FORMAT;
 
 use crate::{faults::Trouble, link::Capacity, planted::Planted, runtime::Dice, workload::Habit};
 
-/// How a cluster begins.
+/// How the nodes are first started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Beginning {
-    /// All nodes at once.
+    /// All nodes simultaneously.
     Together,
     /// One after the other, up to minutes apart.
     Apart,
-    /// The first alone, which clients use; the others come by [`Trouble::Grow`].
+    /// Only the first node serves clients until [`FaultScenario::Grow`] adds the others.
     Alone,
-    /// All nodes at once, and some die while the cluster is being founded.
+    /// All nodes at once, with crashes during bootstrap.
     Dying,
 }
 
-/// See the module. Everything else is drawn from the seed as it is needed, so a case with less in
-/// it is still much like the one it came from.
+/// The parameters of one run. Everything else is generated from the seed on demand, so a shrunk
+/// case stays similar to the original.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Case {
     pub seed: u64,
     pub node_count: usize,
     pub slot_count: u16,
-    /// How it begins.
     pub beginning: Beginning,
-    /// What is done, one after the other.
+    /// The faults to inject, in order.
     pub troubles: Vec<Trouble>,
-    /// What clients do beside sending and reading.
+    /// Client behaviour in addition to sending and reading.
     pub habits: Vec<Habit>,
-    /// At most so many of each kind of client.
+    /// Maximum clients of each kind.
     pub client_count_max: usize,
-    /// Among how many tasks that are ready the next is drawn.
+    /// The number of ready tasks among which the scheduler picks randomly.
     pub spread: usize,
     /// Flow control limits are so small that ordinary workloads reach them.
     pub has_tiny_limits: bool,
-    /// A fault that was put in on purpose.
     pub planted: Option<Planted>,
 }
 
 impl Case {
-    /// The case of a seed.
     pub fn of(seed: u64) -> Self {
         let (mut case, mut rng) = (Self::unconstrained(seed), Dice::of(seed, "flow control"));
         case.has_tiny_limits = rng.chance(50);
@@ -51,12 +48,12 @@ impl Case {
         case
     }
 
-    /// The same with default limits, unlimited links and no bursts.
+    /// Like [`Self::from_seed`], with default limits, unlimited links and no bursts.
     pub fn unconstrained(seed: u64) -> Self {
         let mut dice = Dice::of(seed, "case");
         let node_count = *dice.pick(&[1, 3, 3, 3, 3, 3, 3, 5]);
         let slot_count = u16::try_from(dice.between(1, 3)).expect("few");
-        // A few kinds in one run: they meet more often than when all are possible.
+        // Restricting a run to a few fault kinds makes their interactions more frequent.
         let kinds: Vec<Trouble> =
             (0..1 + dice.below(3)).map(|_| *dice.pick(&Trouble::ALL)).collect();
         let mut troubles: Vec<Trouble> =
@@ -79,7 +76,7 @@ impl Case {
         let mut habits = Habit::COMMON.to_vec();
         habits.retain(|_| chances.chance(25));
         if troubles.contains(&Trouble::Upgrade) {
-            // Earlier releases have other rules for most of them.
+            // Older releases behave differently for most features.
             habits.clear();
         }
         Self {
@@ -96,7 +93,7 @@ impl Case {
         }
     }
 
-    /// The case of a seed with a fault in it that must be found.
+    /// The case for a seed, with an injected bug that the checker should detect.
     pub fn planted(seed: u64, planted: Planted) -> Self {
         let mut case = Self { planted: Some(planted), ..Self::unconstrained(seed) };
         let habit = planted.habit().filter(|habit| !case.habits.contains(habit));
@@ -120,12 +117,12 @@ impl Case {
         })
     }
 
-    /// The newest format of entries that the first release on the nodes reads.
+    /// The newest entry format supported by the nodes' initial release.
     pub fn first_format(&self) -> u8 {
         if self.troubles.contains(&Trouble::Upgrade) { 1 } else { FORMAT }
     }
 
-    /// The same with a little less in it, the largest steps first.
+    /// Shrink candidates, largest reductions first.
     pub fn smaller(&self) -> Vec<Self> {
         let mut all = Vec::new();
         if self.beginning == Beginning::Dying {

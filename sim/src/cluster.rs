@@ -1,4 +1,4 @@
-//! All nodes of a run, and what can be done to them.
+//! The simulated cluster and its node lifecycle operations.
 
 use std::{
     cell::{Cell, RefCell},
@@ -35,41 +35,40 @@ use crate::{
     workload::Habit,
 };
 
-/// How long a service manager waits before it starts a node again that has ended by itself.
+/// The service manager's delay before restarting a failed node.
 const AGAIN_MS: u64 = 1_000;
 
-/// A place for a node: its disk stays when its process goes.
+/// A node's machine, whose disk and configuration outlive the process.
 struct Seat {
     disk: Rc<Disk>,
     clock: Clock,
     shard_count: u16,
-    /// The newest format of entries that the release there reads.
+    /// The newest entry format supported by the installed release.
     format: u8,
     process: Option<Rc<Process>>,
-    /// Where others reach it.
+    /// The advertised address.
     address: String,
     /// Its `cluster.initNodes`.
     list: Vec<(NodeId, String)>,
     /// Its `cluster.seed`.
     join: Option<(NodeId, String)>,
-    /// It has lost its disk, and not run since: what it knew of the cluster.
+    /// The metadata known before a disk wipe, until the next start.
     lost: Option<Metadata>,
-    /// What its last process knew of the cluster.
+    /// The metadata known to the last process.
     known: Option<Metadata>,
-    /// It is to run; else it is down on purpose.
+    /// False if the node was stopped deliberately.
     is_wanted: bool,
 }
 
 pub struct Cluster {
-    /// Between the nodes.
+    /// The network between the nodes.
     pub wires: Rc<Wires>,
-    /// What is told.
     pub story: Rc<Story>,
     /// Every node has run the newest release from the beginning.
     pub is_newest: bool,
-    /// What its clients do beside sending and reading.
+    /// Client behaviour in addition to sending and reading.
     pub habits: Vec<Habit>,
-    /// Whom it tells.
+    /// The webhook receiver.
     pub receiver: Rc<Receiver>,
     network: Network,
     slot_count: u16,
@@ -80,11 +79,11 @@ pub struct Cluster {
     starts: Cell<u64>,
 }
 
-/// Nodes have the numbers from here on.
+/// The first node ID.
 const FIRST: u64 = 1;
 
 impl Cluster {
-    /// The nodes of a case found a cluster. Returns when all of them serve, or the first alone where it begins alone.
+    /// Bootstraps the cluster of a case. Returns when all started nodes are serving.
     pub async fn found(case: &Case, story: Rc<Story>) -> Rc<Self> {
         let Case { seed, node_count, slot_count, planted, .. } = *case;
         let wires = Rc::new(Wires::new(Dice::of(seed, "wires")));
@@ -141,7 +140,7 @@ impl Cluster {
         cluster
     }
 
-    /// An operator writes the same list for all nodes, with where they are now.
+    /// Sets `cluster.initNodes` on every node to the current addresses.
     pub fn configure(&self) {
         self.update_seeds();
         let list = self.addresses();
@@ -162,7 +161,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the configuration of a node leads to another one, where that is now.
+    /// Whether a node's configuration contains another node's current address.
     pub fn knows_others(&self, node: NodeId) -> bool {
         let seats = self.seats.borrow();
         let Seat { list, join, .. } = &seats[&node];
@@ -172,7 +171,7 @@ impl Cluster {
         list.iter().chain(join).any(|(other, address)| is_there(other, address))
     }
 
-    /// One more node, which joins through another. Its number.
+    /// Adds a node with `through` as its seed. Returns its ID.
     pub fn add_node(&self, through: NodeId) -> NodeId {
         let node = NodeId(self.seats.borrow().keys().map(|node| node.0).max().unwrap_or(0) + 1);
         self.add_seat(node, FORMAT);
@@ -182,7 +181,7 @@ impl Cluster {
         node
     }
 
-    /// A node that does not run comes back at another address.
+    /// Changes the address of a stopped node.
     pub fn move_away(&self, node: NodeId) {
         let mut seats = self.seats.borrow_mut();
         let seat = seats.get_mut(&node).expect("a seat");
@@ -190,7 +189,7 @@ impl Cluster {
         seat.address.push('\'');
     }
 
-    /// Another disk is put in for that of a node that does not run; gives that.
+    /// Replaces a stopped node's disk and returns the old one.
     pub fn change_disk(&self, node: NodeId, disk: Rc<Disk>) -> Rc<Disk> {
         let mut seats = self.seats.borrow_mut();
         let seat = seats.get_mut(&node).expect("a seat");
@@ -220,7 +219,7 @@ impl Cluster {
         self.seats.borrow_mut().insert(node, seat);
     }
 
-    // ---- what there is ----
+    // ---- accessors ----
 
     /// All nodes, running or not.
     pub fn nodes(&self) -> Vec<NodeId> {
@@ -237,7 +236,7 @@ impl Cluster {
         self.seats.borrow()[&node].disk.clone()
     }
 
-    /// The body of a request as the API gets it.
+    /// The request body after applying any injected bug.
     pub fn body(&self, asked: &Value) -> Value {
         let mut body = asked.clone();
         if let Some(planted) = self.planted {
@@ -246,7 +245,6 @@ impl Cluster {
         body
     }
 
-    /// Slots of the cluster.
     pub fn slot_count(&self) -> u16 {
         self.slot_count
     }
@@ -286,7 +284,7 @@ impl Cluster {
         all
     }
 
-    // ---- what happens to nodes ----
+    // ---- node lifecycle ----
 
     /// Starts a node on its disk.
     pub fn launch(self: &Rc<Self>, node: NodeId) {
@@ -305,7 +303,7 @@ impl Cluster {
         });
     }
 
-    /// A process on the disk of a node, and what rings when it can't go on.
+    /// Starts a process on a node's disk. Also returns its fatal error notification.
     fn start(&self, node: NodeId) -> (Rc<Process>, Arc<Notify>) {
         self.starts.set(self.starts.get() + 1);
         let dice = Dice::of(self.dice.borrow_mut().next(), "process");
@@ -319,7 +317,7 @@ impl Cluster {
         assert!(seat.process.is_none(), "it runs already");
         let mut members = seat.list.clone();
         if self.planted == Some(Planted::FoundsUnheard) {
-            // As if those that don't answer had said that they are empty, and were out.
+            // Treat unreachable nodes as empty and leave them out.
             members.retain(|(other, _)| *other == node || running.contains(other));
         }
         let forgets = seat.lost.take().filter(|_| self.planted == Some(Planted::BlankVotes));
@@ -343,12 +341,12 @@ impl Cluster {
         (Process::start(&self.network, &self.story, start), fatal)
     }
 
-    /// Starts a node that no client reaches: nobody counts on it.
+    /// Starts a node that clients and health checks do not see.
     pub fn launch_hidden(&self, node: NodeId) -> Rc<Process> {
         self.start(node).0
     }
 
-    /// Ends such a process.
+    /// Kills a process from [`Self::launch_hidden`].
     pub fn end_hidden(&self, process: &Process) {
         self.network.close(process.node, true);
         Executor::current().kill(process.process);
@@ -356,7 +354,7 @@ impl Cluster {
         self.disk(process.node).crash();
     }
 
-    /// The disk of a node of this number that was a cluster of its own somewhere else.
+    /// Creates a disk on which this node ID bootstrapped a separate cluster.
     pub async fn foreign_disk(&self, node: NodeId, dice: Dice) -> Rc<Disk> {
         let foreign = Rc::new(Disk::new(dice, self.planted));
         let own = self.change_disk(node, foreign.clone());
@@ -385,11 +383,12 @@ impl Cluster {
         foreign
     }
 
-    /// Some starts have bounds so small that what is rare otherwise happens all the time: several
-    /// entries of a slot are under way together, and entries wait for rows that left memory.
+    /// Some starts use tiny limits to make rare paths common: several entries of a Raft group in
+    /// flight, and entries waiting for evicted rows.
     fn settings(&self, node: NodeId, seat: &Seat) -> Settings {
         let (mut usual, mut dice) = (Settings::default(), self.dice.borrow_mut());
-        // The first release has no flow control. Tiny limits would make its stand-in emit envelopes that are dropped.
+        // The first release has no flow control. Tiny limits would make its mock emit envelopes
+        // that are dropped.
         if seat.format == FORMAT {
             self.limits.borrow_mut().apply(&mut usual);
         }
@@ -411,7 +410,7 @@ impl Cluster {
         }
     }
 
-    /// A node that can't go on ends by itself, and is started again.
+    /// Exits a node after a fatal error, then restarts it.
     async fn give_up(self: &Rc<Self>, process: &Rc<Process>) {
         sleep(Duration::from_millis(1)).await;
         let is_same = |other: Rc<Process>| other.process == process.process;
@@ -430,7 +429,8 @@ impl Cluster {
         }
     }
 
-    /// Kills a node. `told`: its host resets its connections; else it has gone, too.
+    /// Kills a node. With `sends_reset` its connections are reset; otherwise the host disappears
+    /// too.
     pub fn kill(&self, node: NodeId, told: bool) {
         let mut seats = self.seats.borrow_mut();
         seats.get_mut(&node).expect("a seat").is_wanted = false;
@@ -452,7 +452,7 @@ impl Cluster {
         self.disk(node).crash();
     }
 
-    /// Everything that a node had on disk is gone. It must not run.
+    /// Erases a stopped node's disk.
     pub fn wipe(&self, node: NodeId) {
         let disk = Disk::new(Dice::of(self.dice.borrow_mut().next(), "disk"), self.planted);
         let mut seats = self.seats.borrow_mut();
@@ -462,17 +462,17 @@ impl Cluster {
         seat.lost.clone_from(&seat.known);
     }
 
-    /// A node gets another number of shards with its next start.
+    /// Changes a node's shard count from its next start.
     pub fn reshard(&self, node: NodeId, shard_count: u16) {
         self.seats.borrow_mut().get_mut(&node).expect("a seat").shard_count = shard_count;
     }
 
-    /// A node gets the newest release with its next start.
+    /// Upgrades a node to the newest release from its next start.
     pub fn upgrade(&self, node: NodeId) {
         self.seats.borrow_mut().get_mut(&node).expect("a seat").format = FORMAT;
     }
 
-    /// Stops a node as an operator would: it hands over, lets its clients go, and ends.
+    /// Stops a node gracefully: transfers leadership, drains clients and exits.
     pub async fn stop(&self, node: NodeId) {
         let Some(process) = self.process(node) else { return };
         let handed = process.threads.iter().map(|thread| thread.groups.clone());
@@ -486,7 +486,7 @@ impl Cluster {
         self.kill(node, true);
     }
 
-    /// Runs something as a task of a process; `None` when that ends first.
+    /// Runs a future in a process. Returns `None` if the process exits first.
     pub async fn run_at<T: 'static>(
         &self,
         process: &Process,
@@ -496,14 +496,14 @@ impl Cluster {
         let id = process.process;
         Executor::current().after(id, 0, move || {
             spawn(async move {
-                // Whoever asked may have gone.
+                // The caller may have been dropped.
                 let _ = sender.send(work.await);
             });
         });
         receiver.await.ok()
     }
 
-    /// Waits until a node can serve every slot.
+    /// Waits until a node can serve every Raft group.
     pub async fn await_serving(&self, node: NodeId) {
         for look in 1.. {
             if self.process(node).is_some_and(|process| process.is_ready()) {
@@ -517,7 +517,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until every slot has all the voters that it is to have, and each of them may vote.
+    /// Waits until every Raft group has all its voters and each of them may vote.
     pub async fn await_whole(&self) {
         for look in 1.. {
             if self.is_whole() {
@@ -530,7 +530,7 @@ impl Cluster {
         }
     }
 
-    /// What each replica says of itself, for the story.
+    /// Formats every replica's status for the trace.
     fn copies(&self) -> String {
         let mut copies = Vec::new();
         for process in self.nodes().into_iter().filter_map(|node| self.process(node)) {

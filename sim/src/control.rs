@@ -1,4 +1,4 @@
-//! A shard as the real control plane sees it (`src/node/cluster/host.rs`).
+//! The simulated host interface of the control plane (`src/node/cluster/host.rs`).
 
 use std::{
     cell::{Cell, RefCell},
@@ -28,7 +28,7 @@ use crate::{
     shard::{Common, Desk},
 };
 
-/// How the process of a node is reached: open when its disk is read.
+/// A node's cluster listener, which opens after the disk is loaded.
 pub struct Door {
     network: Network,
     address: String,
@@ -36,27 +36,25 @@ pub struct Door {
 }
 
 impl Door {
-    /// A closed one.
+    /// Creates a closed listener.
     pub fn new(network: &Network, address: String) -> Self {
         Self { network: network.clone(), address, is_open: Cell::new(false) }
     }
 }
 
 pub struct SimHost {
-    /// Of the node.
+    /// Node-wide state.
     pub common: Rc<Common>,
-    /// Where events are put down.
     pub desk: Rc<Desk>,
     /// Its replicas.
     pub groups: Groups,
     pub links: Links,
-    /// How others reach the node.
     pub door: Rc<Door>,
-    /// Of all shards of the node, by number.
+    /// The control plane of every shard, by shard ID.
     pub shards: Rc<RefCell<Vec<Weak<Control>>>>,
     /// The links of all shards.
     pub all_links: Rc<RefCell<Vec<Links>>>,
-    /// For what must not be foreseen.
+    /// Replaces the system RNG.
     pub dice: RefCell<Dice>,
 }
 

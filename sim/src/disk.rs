@@ -1,8 +1,7 @@
-//! A node's disk: the memory twins of the lanes, with time, crashes and failures.
+//! A simulated disk: in-memory stores with latency, crashes and I/O errors.
 //!
-//! What is written reaches the disk when an fsync ends, which takes time and covers only what was
-//! there when it began. When the process dies, some of what was not fsynced yet has reached the
-//! disk and the rest is gone, at any place between two writes.
+//! Writes become durable when an fsync completes. An fsync takes time and covers only writes issued
+//! before it started. A crash keeps a random prefix of the unsynced writes.
 
 use std::{
     collections::BTreeMap,
@@ -30,23 +29,20 @@ use crate::{
 
 const MICROSECOND: u64 = 1_000;
 
-/// How a disk is today.
+/// A disk's current latency and error rate.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
-    /// The shortest fsync.
     pub fsync_min_us: u64,
-    /// The longest.
     pub fsync_max_us: u64,
     /// Per cent of the reads that fail.
     pub read_error_percent: u64,
 }
 
 impl Pace {
-    /// A healthy one.
     pub const GOOD: Self = Self { fsync_min_us: 80, fsync_max_us: 900, read_error_percent: 0 };
 }
 
-/// What stays of a node when its process is gone.
+/// A node's persistent state.
 pub struct Disk {
     log: Arc<MemoryLog>,
     state: Arc<MemoryState>,
@@ -57,9 +53,9 @@ struct Knobs {
     pace: Mutex<Pace>,
     dice: Mutex<Dice>,
     planted: Option<Planted>,
-    /// The next fsync fails, and the process hears of it.
+    /// The next fsync returns an error.
     is_failing: AtomicBool,
-    /// Where each slot has stood, for [`Planted::AppliedTwice`].
+    /// Past applied positions per Raft group, for [`InjectedBug::AppliedTwice`].
     positions: Mutex<BTreeMap<(SlotId, u64), LogId>>,
 }
 
@@ -84,7 +80,7 @@ impl Knobs {
 }
 
 impl Disk {
-    /// A new one.
+    /// Creates an empty disk.
     pub fn new(dice: Dice, planted: Option<Planted>) -> Self {
         let knobs = Knobs {
             pace: Mutex::new(Pace::GOOD),
@@ -97,7 +93,6 @@ impl Disk {
         Self { log, state, knobs: Arc::new(knobs) }
     }
 
-    /// Changes how it is.
     pub fn set_pace(&self, pace: Pace) {
         *lock(&self.knobs.pace) = pace;
     }
@@ -107,12 +102,12 @@ impl Disk {
         self.knobs.is_failing.store(true, Ordering::Relaxed);
     }
 
-    /// It does not.
+    /// Cancels a pending fsync failure.
     pub fn spare(&self) {
         self.knobs.is_failing.store(false, Ordering::Relaxed);
     }
 
-    /// The lanes of a process that has just started.
+    /// Opens the stores for a new process.
     pub fn open(&self, process: ProcessId, on_fatal: Arc<dyn Fn() + Send + Sync>) -> Lanes {
         let log = SimLog {
             memory: self.log.clone(),
@@ -130,7 +125,7 @@ impl Disk {
         Lanes { log: Arc::new(log), state: Arc::new(state) }
     }
 
-    /// The process has gone; with the power or without, some of what was written is there.
+    /// Simulates a crash or power loss, keeping a random prefix of the unsynced writes.
     pub fn crash(&self) {
         let mut dice = lock(&self.knobs.dice);
         let mut some = |count: usize| dice.below(count + 1);
@@ -144,7 +139,7 @@ impl Disk {
         *lock(&self.knobs.pace) = Pace::GOOD;
     }
 
-    /// The rows are there, and the position is that of one entry before.
+    /// Rewinds the applied position by one entry but keeps the rows.
     fn move_back(&self) {
         for (slot, applied) in applied(&self.state) {
             let before = (slot, applied.index.saturating_sub(1));
@@ -154,7 +149,7 @@ impl Disk {
         }
     }
 
-    /// A copy of it, made while its process runs: what was fsynced.
+    /// Snapshots the fsynced contents of a running node's disk.
     pub fn copy(&self, dice: Dice) -> Self {
         let copy = Self::new(dice, self.knobs.planted);
         copy.log.restore(&self.log);
@@ -167,7 +162,7 @@ impl Disk {
         self.log.written()
     }
 
-    /// The hash of a slot's rows ([`StateStorage::hash`]).
+    /// The hash of a Raft group's rows ([`StateStorage::hash`]).
     pub fn hash(&self, slot: SlotId) -> u128 {
         match wait(|done| self.state.hash(slot, done)) {
             Ok(Outcome::Hash(hash)) => hash,
@@ -176,7 +171,7 @@ impl Disk {
     }
 }
 
-/// What a process has of its disk.
+/// A process's handles to its disk.
 #[derive(Clone)]
 pub struct Lanes {
     /// The Raft log and votes.
@@ -194,7 +189,7 @@ struct SimLog {
 }
 
 impl SimLog {
-    /// Who gets the answer of a write.
+    /// Returns the completion for a write, which an injected bug may complete early.
     fn told(&self, done: Done) -> Done {
         if self.knobs.planted != Some(Planted::AckBeforeFsync) {
             return done;
@@ -203,7 +198,7 @@ impl SimLog {
         completions(ShardId(0), Arc::new(|| {})).0.done(0)
     }
 
-    /// Begins an fsync if none is under way; what comes meanwhile waits for the next.
+    /// Starts an fsync unless one is in flight. Later writes wait for the next.
     fn drain(&self) {
         if !self.is_draining.swap(true, Ordering::Relaxed) {
             let (memory, knobs) = (self.memory.clone(), self.knobs.clone());
@@ -301,11 +296,11 @@ struct SimState {
     memory: Arc<MemoryState>,
     knobs: Arc<Knobs>,
     process: ProcessId,
-    /// When the lane has done what it was asked so far.
+    /// When the storage thread finishes its queued requests.
     free_ns: Mutex<u64>,
 }
 
-/// How far each slot is applied, durable or not.
+/// The applied position of each Raft group, durable or not.
 fn applied(state: &MemoryState) -> Vec<(SlotId, LogId)> {
     let slots = (0..u16::from(u8::MAX)).map(SlotId);
     let of = |slot| match wait(|done| state.open_slot(slot, done)) {
@@ -315,7 +310,7 @@ fn applied(state: &MemoryState) -> Vec<(SlotId, LogId)> {
     slots.filter_map(of).collect()
 }
 
-/// Puts a slot at a position, and forgets which messages one of its entries had.
+/// Sets a group's applied position and deletes one entry's deduplication records.
 fn put_at(state: &MemoryState, slot: SlotId, applied: LogId, index: u64) {
     let (nobody, _) = completions(ShardId(0), Arc::new(|| {}));
     let rows = vec![Row::Dedupe { index, records: None }];
@@ -323,7 +318,7 @@ fn put_at(state: &MemoryState, slot: SlotId, applied: LogId, index: u64) {
 }
 
 impl SimState {
-    /// Answers after all that was asked before; a question sees what was there when it was put.
+    /// Completes requests in order. Each sees the state at the time it was submitted.
     fn later(&self, result: Result<Outcome, StorageError>, done: Done) {
         let executor = Executor::current();
         let mut free_ns = lock(&self.free_ns);

@@ -1,4 +1,4 @@
-//! What is done to a cluster, drawn from dice: first faults, then everything is healed.
+//! Randomized fault injection. Each scenario heals its fault before it returns.
 
 use std::{rc::Rc, time::Duration};
 
@@ -12,62 +12,62 @@ use crate::{
     workload::World,
 };
 
-/// A cluster does not grow beyond.
+/// The maximum cluster size.
 const NODE_COUNT_MAX: usize = 6;
 
-/// A kind of trouble.
+/// A kind of fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trouble {
-    /// A process dies; its host lives and resets the connections.
+    /// A process crashes and its host resets the connections.
     Kill,
-    /// All die.
+    /// All processes crash.
     KillAll,
-    /// A host goes from one moment to the next, and nobody is told.
+    /// A host disappears without resetting its connections.
     Vanish,
-    /// A process stands still.
+    /// A process is suspended.
     Pause,
-    /// A node is cut off, both ways.
+    /// A node is partitioned in both directions.
     Cut,
-    /// A node hears and is not heard, or the other way round.
+    /// A node can receive but not send, or the reverse.
     CutOneWay,
-    /// Every node is alone.
+    /// Every node is isolated.
     CutAll,
-    /// A node is cut off again and again.
+    /// A node is partitioned repeatedly.
     Flap,
     /// Packets are late or lost.
     Slow,
     /// A node's fsyncs take long.
     SlowDisk,
-    /// An fsync fails, and the node ends.
+    /// An fsync fails and the node exits.
     FsyncError,
     /// Reads fail now and then.
     ReadError,
     /// A node loses its disk.
     Wipe,
-    /// Nodes are stopped and started one after the other, with another number of shards.
+    /// A rolling restart that changes shard counts.
     Rolling,
     /// A wall clock jumps.
     ClockJump,
-    /// Nodes begin with a release that does not read all that the next one writes, and get that
-    /// next one, one after the other. Not among [`Trouble::ALL`]: it comes beside other troubles.
+    /// A rolling upgrade from a release with an older entry format. Not in [`FaultScenario::ALL`],
+    /// because it is added to other faults.
     Upgrade,
-    /// A node is cut off, and dies soon after it is back.
+    /// A node is partitioned and crashes soon after reconnecting.
     Relapse,
-    /// Some nodes are late, one of the others loses its disk, and the rest is away: those that are
-    /// there make a majority, and don't know all.
+    /// Some nodes lag, another loses its disk and the rest are down. The running nodes form a
+    /// majority that lacks committed entries.
     LostBehind,
-    /// The same, but an old copy of that disk is put back.
+    /// Like `WipeWithLaggards`, but the disk is restored from an old snapshot.
     OldCopy,
-    /// One node, or all, come back at new addresses.
+    /// One or all nodes restart at new addresses.
     Move,
-    /// The nodes that are missing join, or one more.
+    /// The remaining nodes join, or one new node.
     Grow,
     /// A node starts on the disk of another cluster.
     Foreign,
 }
 
 impl Trouble {
-    /// All of them.
+    /// The scenarios chosen at random.
     pub const ALL: [Self; 21] = [
         Self::Kill,
         Self::KillAll,
@@ -93,19 +93,18 @@ impl Trouble {
     ];
 }
 
-/// Does it.
+/// Runs fault scenarios against a cluster.
 pub struct Faults {
     world: Rc<World>,
     dice: Dice,
 }
 
 impl Faults {
-    /// Somebody who means no good.
     pub fn new(world: &Rc<World>, dice: Dice) -> Self {
         Self { world: world.clone(), dice }
     }
 
-    /// Half of the time it is a node that leads something: that hurts more.
+    /// Picks among leaders half of the time, since their failure is more disruptive.
     fn victim(&mut self) -> NodeId {
         let cluster = &self.world.cluster;
         let leads = |node: &NodeId| cluster.process(*node).is_some_and(|process| process.leads());
@@ -119,12 +118,12 @@ impl Faults {
         sleep(Duration::from_millis(self.dice.between(min_ms, max_ms))).await;
     }
 
-    /// Whether one node less leaves a majority.
+    /// Whether the cluster keeps a quorum without one node.
     fn spares_one(&self) -> bool {
         self.world.cluster.nodes().len() > 2
     }
 
-    /// One round of a trouble, with its end.
+    /// Injects one fault and heals it.
     pub async fn round(&mut self, trouble: Trouble) {
         let cluster = self.world.cluster.clone();
         let (victim, quorum) = (self.victim(), self.spares_one());
@@ -193,7 +192,7 @@ impl Faults {
                 let fault = self.world.fault(Kind::Kill, &[victim], quorum);
                 cluster.disk(victim).fail();
                 self.wait(2_000, 5_000).await;
-                // Whoever writes nothing does not notice.
+                // An idle node may not have hit the error.
                 cluster.disk(victim).spare();
                 cluster.await_serving(victim).await;
                 self.world.healed(fault);
@@ -218,7 +217,7 @@ impl Faults {
             Trouble::ClockJump => {
                 let Some(process) = cluster.process(victim) else { return };
                 let jump_ms = i64::try_from(self.dice.between(0, 7_200_000)).expect("hours");
-                // Some go to 1970, as on a board that has lost its power.
+                // Some jumps go to 1970, as after an RTC power loss.
                 let jump_ms = match jump_ms % 8 {
                     0 => -process.wall_ms.get(),
                     _ => jump_ms - 3_600_000,
@@ -260,7 +259,8 @@ impl Faults {
         if cluster.knows_others(node) {
             cluster.launch(node);
         } else {
-            // It must not begin a cluster of its own; whoever reads why names another node for it.
+            // The node must not bootstrap a new cluster. The operator then configures another peer
+            // for it.
             let process = cluster.launch_hidden(node);
             self.wait(2_000, 5_000).await;
             assert!(!process.is_ready(), "node {} serves beside its cluster", node.0);
@@ -286,11 +286,11 @@ impl Faults {
         let copy =
             has_copy.then(|| Rc::new(cluster.disk(*lost).copy(Dice::of(self.dice.next(), "copy"))));
         if let Some(copy) = &copy {
-            // A copy that lacks nothing others have heard of can't be told from the disk.
+            // A rollback is detectable only if peers have seen a later disk position.
             while cluster.disk(*lost).written() <= copy.written() {
                 self.wait(10, 20).await;
             }
-            // They write down what they have heard once a second.
+            // Peers persist the positions they have seen once per second.
             self.wait(2_500, 4_000).await;
         }
         late.iter().for_each(|node| cluster.kill(*node, true));
@@ -314,7 +314,7 @@ impl Faults {
         self.world.healed(fault);
     }
 
-    /// One node comes back at another address, or all, with a new list.
+    /// Restarts one node at a new address, or all nodes with an updated member list.
     async fn relocate(&mut self, victim: NodeId) {
         let cluster = self.world.cluster.clone();
         let moves_all = self.dice.chance(50);
@@ -336,7 +336,7 @@ impl Faults {
         self.world.healed(fault);
     }
 
-    /// A node alone becomes a cluster by a list that is the same everywhere; else one more node joins by one setting.
+    /// Expands a single node through `cluster.initNodes`, or adds one node through `cluster.seed`.
     async fn grow(&mut self) {
         let cluster = self.world.cluster.clone();
         let nodes = cluster.nodes();
@@ -365,7 +365,7 @@ impl Faults {
         }
     }
 
-    /// A node that was a cluster of its own is started among others.
+    /// Starts a node on the disk of a different cluster.
     async fn foreign(&mut self, node: NodeId) {
         let cluster = self.world.cluster.clone();
         if !self.spares_one() {
@@ -384,7 +384,7 @@ impl Faults {
         self.world.healed(fault);
     }
 
-    /// Cuts a node off for so many milliseconds.
+    /// Partitions a node for a random time in the given range.
     async fn isolate(&mut self, victim: NodeId, ways: u64, (min_ms, max_ms): (u64, u64)) {
         let fault = self.world.fault(Kind::Cut, &[victim], self.spares_one());
         self.cut(victim, ways);
@@ -393,7 +393,7 @@ impl Faults {
         self.world.healed(fault);
     }
 
-    /// `ways`: 1 what goes to the node, 2 what comes from it, 3 both.
+    /// `directions`: 1 for inbound, 2 for outbound, 3 for both.
     fn cut(&self, victim: NodeId, ways: u64) {
         let cluster = &self.world.cluster;
         let wire = Wire { is_cut: true, ..Wire::default() };

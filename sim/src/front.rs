@@ -20,24 +20,21 @@ use crate::{
     shard::Desk,
 };
 
-/// What the API asks of its shard.
+/// The API's interface to a simulated shard.
 pub struct Front {
-    /// The shard.
     pub desk: Rc<Desk>,
-    /// Slots of the cluster.
     pub slot_count: u16,
     /// Shards of the node.
     pub shard_count: u16,
-    /// For client numbers that are left out.
+    /// Generates missing `client_msg_no` values.
     pub dice: RefCell<Dice>,
-    /// A fault that was put in on purpose.
     pub planted: Option<Planted>,
-    /// What that remembers: events of streams by number and id.
+    /// State for injected bugs: stream events seen, by `client_msg_no` and event ID.
     pub known: RefCell<BTreeSet<(Name, Name)>>,
 }
 
 impl Front {
-    /// What the shard says, with what was put in.
+    /// Sends a request to the shard, applying any injected bug.
     async fn spoilt(&self, to: Target, mut request: Request) -> Reply {
         let Some(planted) = self.planted else { return self.desk.request(to, request).await };
         planted.spoil_request(&mut request, &mut self.known.borrow_mut());
@@ -47,7 +44,7 @@ impl Front {
     }
 }
 
-/// Nobody in a simulation asks for this.
+/// The result of operations that simulations never use.
 fn nothing<T: 'static>() -> LocalBoxFuture<'static, Result<T, String>> {
     ready(Err("not simulated".to_owned())).boxed_local()
 }

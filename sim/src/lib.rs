@@ -1,9 +1,9 @@
-//! A whole cluster in one thread, under virtual time.
+//! Deterministic simulation of a cluster in one thread, under virtual time.
 //!
-//! The rules, the Raft groups and openraft, and the HTTP API are the real ones. What is around
-//! them is replaced at the seams that the real node has, too: sockets ([`link`], [`socket`]), disks
-//! ([`disk`]), threads and clocks ([`runtime`]). One seed decides everything that could be otherwise:
-//! delays, failures, the order of tasks, what clients do. So a run can be played again.
+//! The core, the Raft groups, openraft and the HTTP API are production code. Their environment is
+//! replaced at the real node's interfaces: sockets ([`link`], [`client`]), disks ([`node`]),
+//! threads and clocks ([`runtime`]). One seed determines all delays, failures, task scheduling and
+//! client behaviour, so every run can be replayed.
 //!
 //! ```text
 //!   Case ─► run ─► cluster ─► node ─► shard: jindou_core::Shard, jindou_cluster::Groups
@@ -11,7 +11,7 @@
 //!             └─► workload ─► history ─► violations of G1 to G16
 //! ```
 //!
-//! [`history`] is the checker; the tests of real nodes use it, too.
+//! [`history`] is the checker, which the tests of real nodes also use.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! Plays seeds and says what broke: `cargo xtask sim --help`.
+//! Runs seeds and reports violations: `cargo xtask sim --help`.
 
 use std::{
     collections::BTreeMap,
@@ -79,8 +79,7 @@ fn main() -> ExitCode {
     if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// For each fault that can be put in, or the one that was named: the first seed that finds it, and
-/// by which rule.
+/// Prints the first seed and rule that detect each injected bug, or only the selected one.
 fn find_planted(options: &Options) -> bool {
     let mut is_whole = true;
     let wanted = |planted: &&Planted| options.with.is_none_or(|with| with == **planted);
@@ -122,7 +121,7 @@ fn seconds(time_ns: u64) -> f64 {
     time_ns as f64 / 1e9
 }
 
-/// Plays seeds on all cores, with a line that shows how far it is.
+/// Runs seeds on all cores and shows progress.
 fn play_many(from: u64, count: u64) -> bool {
     let (done, time_ns, start) = (AtomicU64::new(0), AtomicU64::new(0), Instant::now());
     let broken: Mutex<BTreeMap<u64, Outcome>> = Mutex::default();
@@ -137,7 +136,7 @@ fn play_many(from: u64, count: u64) -> bool {
         let at = done.fetch_add(1, Ordering::Relaxed) + 1;
         if stderr().is_terminal() {
             eprint!("\r{at} of {count} seeds, {} broken ", lock().len());
-            // A progress line that can't be written harms nobody.
+            // Progress output is best effort.
             let _ = stderr().flush();
         }
     });

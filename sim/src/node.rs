@@ -36,46 +36,42 @@ use crate::{
     webhook::Receiver,
 };
 
-/// How often the state store is synced, at least and at most.
+/// The range of intervals between state store syncs.
 const SYNC_MIN_MS: u64 = 500;
 const SYNC_MAX_MS: u64 = 5_000;
 
-/// The Unix time at the begin of every run, in milliseconds.
+/// The Unix time at the start of every run, in milliseconds.
 const BEGIN_MS: i64 = 1_700_000_000_000;
 
-/// What a process is started with.
 pub struct Start {
-    /// Of the rules.
+    /// Core settings.
     pub settings: Settings,
     /// Its client output is congested part of the time.
     pub has_congestion: bool,
     pub clock: Clock,
-    /// Its lanes.
+    /// Opens the stores.
     pub lanes: Box<dyn FnOnce(ProcessId) -> Lanes>,
-    /// Where others reach it.
+    /// The advertised address.
     pub address: String,
     /// `cluster.initNodes`.
     pub members: Vec<(NodeId, String)>,
     /// `cluster.seed`.
     pub seed: Option<(NodeId, String)>,
-    /// It has lost its disk, and votes as if it had not: what it knew of the cluster.
+    /// For [`InjectedBug::BlankVotes`]: the metadata known before the disk was wiped.
     pub forgets: Option<Metadata>,
-    /// Its own chance.
     pub dice: Dice,
-    /// The newest format of entries that its release reads.
+    /// The newest entry format that the release supports.
     pub format: u8,
-    /// Whom it tells what its clients do.
+    /// The webhook receiver.
     pub receiver: Rc<Receiver>,
-    /// A fault that was put in on purpose.
     pub planted: Option<Planted>,
-    /// Rung when the node can't go on.
+    /// Notified on a fatal error.
     pub fatal: Arc<Notify>,
 }
 
-/// A process that runs.
+/// A running node process.
 pub struct Process {
     pub node: NodeId,
-    /// Its number in the simulation.
     pub process: ProcessId,
     /// By shard.
     pub threads: Vec<ShardThread>,
@@ -83,16 +79,16 @@ pub struct Process {
     pub desks: Vec<Rc<Desk>>,
     /// By shard.
     pub apis: Vec<Rc<Api>>,
-    /// Who leads what, by this node's word.
+    /// This node's view of Raft group leaders.
     pub router: Router,
-    /// What all its shards share.
+    /// State shared by all shards.
     pub common: Rc<Common>,
-    /// What its wall clock shows beyond the monotonic one, in milliseconds.
+    /// The wall clock's offset from the monotonic clock.
     pub wall_ms: Rc<Cell<i64>>,
 }
 
 impl Process {
-    /// Starts one. It opens what is on its disk, lets others in, and founds a cluster if it is to.
+    /// Starts a process, which loads its disk, listens and bootstraps a cluster if needed.
     pub fn start(network: &Network, story: &Rc<Story>, start: Start) -> Rc<Self> {
         let executor = Executor::current();
         let process = executor.start(start.clock);
@@ -107,7 +103,7 @@ impl Process {
         }
         let (node, shard_count, slot_count) =
             (settings.node, settings.shard_count, settings.slot_count);
-        // It is right, but for a part of a second.
+        // The wall clock has sub-second skew.
         let mono_ms = i64::try_from(clock.offset_ns / 1_000_000).expect("a few minutes");
         let skew_ms = i64::try_from(dice.below(401)).expect("small") - 200;
         let wall_ms = Rc::new(Cell::new(BEGIN_MS - mono_ms + skew_ms));
@@ -201,7 +197,7 @@ impl Process {
         Self { node, process, threads, desks, apis, router, common, wall_ms }
     }
 
-    /// Whether it leads a slot.
+    /// Whether the node leads any Raft group.
     pub fn leads(&self) -> bool {
         let mut threads = self.threads.iter();
         threads.any(|ShardThread { groups, .. }| {
@@ -209,15 +205,15 @@ impl Process {
         })
     }
 
-    /// Whether it serves or can route to every slot.
+    /// Whether the node serves or can route to every Raft group.
     pub fn is_ready(&self) -> bool {
         self.router.ready() == self.router.count()
     }
 }
 
-/// [`Planted::BlankVotes`]: the groups are made as those of a new cluster are, whose nodes have promised nothing.
+/// [`InjectedBug::BlankVotes`]: creates the groups as in a new cluster, without vote state.
 async fn vote_as_before(control: &Control, groups: &Groups, slots: &[SlotId]) {
-    // Its disk is read by then, and found empty.
+    // Wait until the empty disk has been loaded.
     sleep(Duration::from_millis(100)).await;
     let nodes = control.metadata().read(|metadata| {
         let node = |member: &Member| Node { addr: member.addr.clone(), api_url: String::new() };
@@ -227,7 +223,7 @@ async fn vote_as_before(control: &Control, groups: &Groups, slots: &[SlotId]) {
     groups.bootstrap_placed(slots, &nodes, replica_count).await.expect("groups can be made");
 }
 
-/// Syncs the state store every now and then, so that logs can shrink.
+/// Syncs the state store periodically, so that logs can be purged.
 async fn keep_synced(common: Rc<Common>, mut dice: Dice) {
     let notify = Arc::new(Notify::default());
     let bell = notify.clone();

@@ -1,5 +1,5 @@
-//! Faults that are put in on purpose, at the seams between the rules and the world: the simulator
-//! must find each of them (`tests/planted.rs`; the table is in docs/simulator.md).
+//! Deliberate bugs, injected at the core's I/O interfaces. The simulator must detect each of them
+//! (`sim/tests/planted.rs`; see the table in docs/simulator.md).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -22,81 +22,80 @@ use serde_json::Value;
 
 use crate::workload::Habit;
 
-/// One of them.
+/// An injectable bug. The variant names are the values of `--with`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Planted {
-    /// The log says that a write is fsynced before it is.
+    /// The log acknowledges writes before fsync.
     AckBeforeFsync,
-    /// Votes are not written down.
+    /// Votes are not persisted.
     VoteNotSaved,
-    /// An fsync fails, and the node goes on as if it had not.
+    /// The node ignores a failed fsync.
     FsyncIgnored,
-    /// The log is purged before the state is durable that it would restore.
+    /// The log is purged before the applied state is durable.
     PurgeTooEarly,
-    /// Messages are stored without a look at those before.
+    /// Deduplication is disabled.
     NoDedupe,
-    /// A node that starts has forgotten which messages it has seen.
+    /// Deduplication records are lost on restart.
     DedupeForgotten,
     /// The last entry before a crash is applied again, as if it were new.
     AppliedTwice,
-    /// A node that starts has forgotten what it owes other slots.
+    /// The outbox is lost on restart.
     OutboxForgotten,
     /// A snapshot comes without one of its rows.
     SnapshotLosesRow,
-    /// A leader answers from memory for ever, whoever else leads.
+    /// A leader's lease never expires.
     StaleReads,
     /// Followers elect another leader while the old one has its lease.
     PromiseBroken,
-    /// Shards do not tell a new home which sessions they have, and the home does not care.
+    /// Shards do not announce sessions to a new presence owner, which does not close them either.
     PresenceNotAnnounced,
     /// A replica applies an entry after the one that follows it.
     EntriesSwapped,
-    /// Links lose an envelope now and then, and stay up.
+    /// Links occasionally drop an envelope without resetting.
     LinkForgets,
-    /// Links carry one envelope past another.
+    /// Links reorder envelopes.
     LinkDisorder,
     /// A node that lost its disk votes as if it had not.
     BlankVotes,
-    /// Entries are written that one node reads, and not all.
+    /// A new entry format is used before all nodes support it.
     FormatTooEarly,
-    /// Empty nodes found a cluster without having heard all of their list.
+    /// Empty nodes bootstrap a cluster without contacting all listed members.
     FoundsUnheard,
-    /// Nodes have links with those of another cluster.
+    /// Links to another cluster are accepted.
     ForeignLinks,
-    /// Nobody notices that a disk has gone back.
+    /// Disk rollbacks are not detected.
     OldDiskVotes,
-    /// A node that has moved tells nobody, and the list is no hint.
+    /// Address changes are not announced, and configured addresses are not tried.
     AddressUntold,
-    /// Lists of conversations are cut by when a row was touched, before their last messages are known.
+    /// Conversation lists are paginated by row update time instead of by last message.
     ListsByTouch,
-    /// The API overlooks up to which message somebody has read.
+    /// The API ignores `message_seq` when marking a conversation read.
     SeenOverlooked,
-    /// What is deleted counts as it did before.
+    /// Conversation deletions are ignored.
     DeletionForgotten,
-    /// A message is known by its client number, whatever it says.
+    /// Deduplication uses only `client_msg_no` and ignores the payload.
     NumberAlone,
-    /// The API takes what no encrypted frame holds.
+    /// The API accepts payloads too large for an encrypted frame.
     TooLargeTaken,
-    /// An event of a stream that has the id of another one is taken for it.
+    /// A stream delta with a reused event ID is dropped as a duplicate.
     EventIdsCount,
-    /// The same, where it is the end of a lane.
+    /// A substream close with a reused event ID is dropped as a duplicate.
     CloseIgnored,
-    /// A snapshot replaces nothing.
+    /// Stream snapshots are ignored.
     SnapshotIgnored,
-    /// A node that starts has forgotten who was told to be online.
+    /// Reported online statuses are lost on restart.
     StatusForgotten,
-    /// Logged out everywhere means on three kinds of devices, as in v2.
+    /// A logout of all devices covers only three device flags, as in v2.
     DevicesLeft,
-    /// What a main device has not acknowledged counts as delivered.
+    /// Messages unacknowledged by a master device count as delivered.
     UnackedUntold,
-    /// What a hook has changed is remembered as changed alone.
+    /// Deduplication records only the hook-modified payload.
     OriginalForgotten,
     /// Every message carries the member list, and no window limits delivery batches or their retransmission.
     RetransmissionLoop,
 }
 
 impl Planted {
-    /// All of them.
     pub const ALL: [Self; 34] = [
         Self::AckBeforeFsync,
         Self::VoteNotSaved,
@@ -134,12 +133,12 @@ impl Planted {
         Self::RetransmissionLoop,
     ];
 
-    /// The one of this name.
+    /// Parses a variant name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|planted| format!("{planted:?}") == name)
     }
 
-    /// What clients must do for it to show.
+    /// The workload feature needed to trigger this bug.
     pub fn habit(self) -> Option<Habit> {
         match self {
             Self::SeenOverlooked | Self::DeletionForgotten => Some(Habit::Marks),
@@ -157,7 +156,7 @@ impl Planted {
         }
     }
 
-    /// What a shard is told of a slot when it is opened.
+    /// Alters the rows loaded when a Raft group opens.
     pub(crate) fn spoil_opened(self, opened: &mut OpenedSlot) {
         match self {
             Self::DedupeForgotten => opened.rows.dedupe.clear(),
@@ -169,7 +168,6 @@ impl Planted {
         }
     }
 
-    /// How the rules are set.
     pub(crate) fn spoil_settings(self, settings: &mut Settings) {
         if self == Self::NoDedupe {
             settings.dedupe_window = DedupeWindow { count_max: 0, ms: 0 };
@@ -179,13 +177,12 @@ impl Planted {
         }
     }
 
-    /// How the API is set.
     pub(crate) fn spoil_api(self, settings: &mut ApiSettings) {
-        // It measures plain contents then, and the shards encrypt them all the same.
+        // The API then checks plaintext sizes, although the shards still encrypt.
         settings.encryption_off |= self == Self::TooLargeTaken;
     }
 
-    /// What a back end asks.
+    /// Alters an HTTP request body.
     pub(crate) fn spoil_body(self, body: &mut Value) {
         if self == Self::SeenOverlooked
             && let Some(fields) = body.as_object_mut()
@@ -194,7 +191,8 @@ impl Planted {
         }
     }
 
-    /// What the API asks its shard. `known`: events of streams by number and id.
+    /// Alters a request from the API to its shard. `known` holds the stream events seen, by
+    /// `client_msg_no` and event ID.
     pub(crate) fn spoil_request(self, request: &mut Request, known: &mut BTreeSet<(Name, Name)>) {
         match request {
             Request::QuitDevices { device_flags, .. } if self == Self::DevicesLeft => {
@@ -217,7 +215,7 @@ impl Planted {
         }
     }
 
-    /// What the API is told.
+    /// Alters a shard's reply to the API.
     pub(crate) fn spoil_reply(self, request: &Request, reply: &mut Reply) {
         match (self, request, reply) {
             (Self::ListsByTouch, Request::Summaries { items, .. }, Reply::Summaries(summaries)) => {
@@ -236,7 +234,7 @@ impl Planted {
         }
     }
 
-    /// How the groups are set.
+    /// Alters the Raft options.
     pub(crate) fn spoil_options(self, options: &mut Options) {
         if self == Self::PromiseBroken {
             options.promise_ms = 1;
@@ -244,7 +242,7 @@ impl Planted {
         }
     }
 
-    /// What the rules are told, in order.
+    /// Alters the events of one step.
     pub(crate) fn spoil_events(self, events: &mut [Event]) {
         for place in 0..events.len() {
             if self == Self::StaleReads
@@ -266,7 +264,7 @@ impl Planted {
         }
     }
 
-    /// What the rules ask for; `false`: it is not done.
+    /// Alters an effect. Returns `false` to drop it.
     pub(crate) fn spoil_effect(self, effect: &mut Effect) -> bool {
         if let Effect::Dispatch(Dispatch { incarnation: 0, .. }) = effect {
             return self != Self::UnackedUntold;
@@ -277,7 +275,7 @@ impl Planted {
         if self == Self::NumberAlone
             && let Envelope::Send { task, .. } = envelope
         {
-            // That of a stream is.
+            // Stream messages are deduplicated by `client_msg_no` only.
             Arc::make_mut(task).message.setting |= setting::STREAM;
         }
         if self == Self::OriginalForgotten {

@@ -1,4 +1,4 @@
-//! Plays a case: found a cluster, let clients work, do what is to be done, heal, settle, check.
+//! Runs a case: bootstrap, start clients, inject faults, heal, settle and check.
 
 use std::{
     cell::RefCell,
@@ -22,34 +22,34 @@ use crate::{
     workload::{Habit, Plan, World},
 };
 
-/// A cluster that was healed comes to rest by then.
+/// The virtual time limit of a run.
 const TIME_MAX: Duration = Duration::from_secs(900);
-/// Replicas have applied the same by then.
+/// The time allowed for replicas to converge.
 const EQUAL_MAX_MS: u64 = 20_000;
 /// Messages per writer in the burst into a healthy cluster.
 const BURST_ALONE: usize = 40;
 /// Messages per writer in the burst just before each fault.
 const BURST_BEFORE_FAULT: usize = 15;
 
-/// How a case ended.
+/// The result of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// What was broken; empty: nothing.
+    /// Empty if the run passed.
     pub violations: Vec<Violation>,
-    /// How much time passed in it, in nanoseconds.
+    /// Elapsed virtual time.
     pub time_ns: u64,
     /// Messages that were acknowledged.
     pub acked: usize,
-    /// What happened, if it was to be told.
+    /// The trace, if enabled.
     pub lines: Vec<String>,
 }
 
 thread_local! {
-    /// What the last panic of this thread said.
+    /// The message of this thread's last panic.
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// A panic within a run is an outcome, and told as such.
+/// Captures panics during a run, so that they are reported as violations.
 fn catch_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -65,7 +65,7 @@ fn catch_panics() {
     });
 }
 
-/// Plays a case, and tells of it.
+/// Runs a case, tracing at the given level.
 pub fn play(case: &Case, detail: Detail) -> Outcome {
     catch_panics();
     PANIC.with(|panic| panic.borrow_mut().take());
@@ -177,7 +177,7 @@ async fn compare(cluster: &Rc<Cluster>) -> Vec<Violation> {
                     seen.insert(node, (status.applied, cluster.disk(node).hash(slot)));
                 }
             }
-            // One that was left out may not have heard of it.
+            // A removed replica may not know that it was removed.
             seen.retain(|node, _| members.contains_key(node));
             let mut states = seen.values();
             let first = states.next();

@@ -1,5 +1,5 @@
-//! A shard's thread: the real rules and the real groups, turned by a loop that does what
-//! `jindou_net::driver` and `src/node/` do around them.
+//! A simulated shard thread: the production core and Raft groups, run by a loop that mirrors
+//! `jindou_net::driver` and `src/node/`.
 
 use std::{
     cell::{Cell, RefCell},
@@ -41,35 +41,32 @@ use crate::{
     webhook::Receiver,
 };
 
-/// What all shards of a process share.
+/// State shared by all shards of a process.
 pub struct Common {
-    /// Of the rules.
+    /// Core settings.
     pub settings: Arc<Settings>,
     /// Its client output is congested part of the time.
     pub has_congestion: bool,
-    /// Drawn at the start of the process.
+    /// Generated randomly at startup.
     pub incarnation: u64,
-    /// Its disk.
     pub lanes: Lanes,
-    /// Who leads what.
+    /// This node's view of Raft group leaders.
     pub router: Router,
-    /// What the node says and asks at hellos.
+    /// Handshake identity and admission.
     pub gate: Rc<Gate>,
-    /// What is told of a run.
     pub story: Rc<Story>,
     /// By shard.
     pub desks: Vec<Rc<Desk>>,
-    /// The newest format of entries that this release reads.
+    /// The newest entry format that the release supports.
     pub format: u8,
-    /// Whom the node tells what its clients do.
+    /// The webhook receiver.
     pub receiver: Rc<Receiver>,
-    /// A fault that was put in on purpose.
     pub planted: Option<Planted>,
-    /// The node can't go on, and must end.
+    /// Notified on a fatal error.
     pub fatal: Arc<Notify>,
 }
 
-/// Where everything for a shard is put down.
+/// A shard's inbox, client sockets and pending requests.
 pub struct Desk {
     pub(crate) id: ShardId,
     inbox: RefCell<Inbox>,
@@ -78,14 +75,14 @@ pub struct Desk {
     socket_count: Cell<u32>,
     callers: RefCell<BTreeMap<u64, oneshot::Sender<Reply>>>,
     token_next: Cell<u64>,
-    /// What the state lane has synced.
+    /// Positions synced by the state store.
     synced: Mutex<Vec<(SlotId, LogId)>>,
     wall_ms: Rc<Cell<i64>>,
     accepts_clients: Cell<bool>,
 }
 
 impl Desk {
-    /// An empty one. `wall_ms`: what the wall clock shows beyond the monotonic one.
+    /// `wall_ms` is the wall clock's offset from the monotonic clock.
     pub fn new(id: ShardId, wall_ms: Rc<Cell<i64>>) -> Rc<Self> {
         Rc::new(Self {
             id,
@@ -108,24 +105,24 @@ impl Desk {
         Now { unix_ms, mono_ms, mono_us: 1_000 * mono_ms }
     }
 
-    /// There may be something to look at.
+    /// Wakes the shard.
     pub fn wake(&self) {
         self.notify.notify();
     }
 
-    /// Something happened.
+    /// Queues an event.
     pub fn push(&self, event: Event) {
         self.inbox.borrow_mut().events.push(event);
         self.notify.notify();
     }
 
-    /// Message ids may be drawn: clients may come. Until then they wait at the door of a real node.
+    /// Enables message ID generation and client connections. A real node leaves clients in the
+    /// accept backlog until then.
     pub fn set_id_times(&self, after_ms: i64, until_ms: i64) {
         self.push(Event::IdTimes { after_ms, until_ms });
         self.accepts_clients.set(true);
     }
 
-    /// Whether it does.
     pub fn accepts_clients(&self) -> bool {
         self.accepts_clients.get()
     }
@@ -156,13 +153,13 @@ impl Desk {
         }
     }
 
-    /// The process ends: every client hears of it.
+    /// Resets all client connections when the process exits.
     pub fn reset_all(&self) {
         let sockets = std::mem::take(&mut *self.sockets.borrow_mut());
         sockets.into_values().for_each(|socket| socket.close_from_node());
     }
 
-    /// Asks the shard in the words of the API.
+    /// Sends an API request to the shard.
     pub async fn request(&self, to: Target, request: Request) -> Reply {
         let token = self.token_next.get() + 1;
         self.token_next.set(token);
@@ -190,14 +187,14 @@ pub struct ShardThread {
 }
 
 impl ShardThread {
-    /// The process has gone. The groups have the links, which have the groups: somebody must let go.
+    /// Breaks the reference cycle between groups and links after the process exits.
     pub fn let_go(&self) {
         self.mail.groups.take();
         self.mail.control.take();
     }
 }
 
-/// What comes in on the links (`src/node/cluster/mail.rs`).
+/// Handles link events (`src/node/cluster/inbound.rs`).
 struct Mail {
     desk: Rc<Desk>,
     incarnations: RefCell<BTreeMap<NodeId, u64>>,
@@ -260,7 +257,7 @@ impl Inbound for Mail {
 }
 
 impl ShardThread {
-    /// Starts a shard of the running process; `host`: what its control plane works with beside it.
+    /// Starts a shard in the current process. `host` builds its control plane host.
     pub fn start(
         common: &Rc<Common>,
         id: ShardId,
@@ -288,7 +285,7 @@ impl ShardThread {
             ..Options::default()
         };
         if common.incarnation.is_multiple_of(4) {
-            // Whoever copies gets one entry at a time: much can happen in between.
+            // Replicate one entry at a time, to allow more interleavings.
             options.read_size_max = 1;
         }
         if let Some(planted) = common.planted {
@@ -335,7 +332,7 @@ impl ShardThread {
     }
 }
 
-/// Lets time pass for the groups (`src/node/shard.rs`).
+/// Drives the Raft group timers (`src/node/shard.rs`).
 async fn keep_time(groups: Groups, desk: Rc<Desk>, fatal: Arc<Notify>) {
     loop {
         if groups.failed() > 0 {
@@ -354,9 +351,9 @@ struct Thread {
     groups: Groups,
     links: Links,
     control: Rc<Control>,
-    /// The version of the metadata that it goes by.
+    /// The last metadata version applied.
     followed: Option<u64>,
-    /// What a hook says.
+    /// Generates the mock hook's verdicts.
     hook: Dice,
     sender: jindou_storage::CompletionSender,
     completed: flume::Receiver<Completion>,
@@ -392,12 +389,12 @@ impl Thread {
             stepped = self.shard.step(now, &mut inbox, &mut outbox);
             inbox.clear();
             self.perform(&mut outbox);
-            // What it asked for has its turn first.
+            // Let the tasks woken by the effects run first.
             yield_now().await;
         }
     }
 
-    /// What the lanes have answered (`src/node/executor.rs`), and what is new of the cluster.
+    /// Handles storage completions (`src/node/executor.rs`) and metadata changes.
     fn take_in(&mut self) {
         let version = self.control.metadata().version();
         if self.followed.replace(version) != Some(version) {
@@ -428,7 +425,7 @@ impl Thread {
         self.common.story.detail(|| format!("    {node}.{shard} {way} {what:?}"));
     }
 
-    /// The receiver has it at once, and says so later.
+    /// Delivers a webhook event immediately and acknowledges it after a delay.
     fn tell(&self, dispatch: &Dispatch) {
         self.common.receiver.take(dispatch);
         let Dispatch { slot, incarnation, number, .. } = *dispatch;
@@ -439,7 +436,7 @@ impl Thread {
         });
     }
 
-    /// A hook adds something else each time, or nothing. Now and then it comes too late.
+    /// The mock hook passes a message or appends a random suffix, and occasionally times out.
     fn judge(&mut self, Candidate { number, message, .. }: Candidate) {
         let dice = &mut self.hook;
         let mut verdict = Verdict::Pass;
@@ -522,7 +519,6 @@ impl Thread {
     }
 }
 
-/// How long a receiver of webhooks thinks.
 const RECEIVER: Duration = Duration::from_millis(20);
 
 /// The first release does not know these envelopes.
@@ -530,7 +526,7 @@ fn is_new(envelope: &Envelope) -> bool {
     link::needs(envelope) > 0 || link::reads(envelope).is_some()
 }
 
-/// A release that does not know a command can't read the entry that has it.
+/// Asserts that a release with this format supports every command in a committed entry.
 fn read(event: &Event, format: u8) {
     if format < FORMAT
         && let Event::Committed { body: Committed::Entry(bytes), .. } = event

@@ -1,11 +1,12 @@
-//! Makes a broken case smaller, as long as it breaks the same promise.
+//! Shrinks a failing case while it still violates the same rule.
 
 use crate::{case::Case, run::play, story::Detail};
 
-/// Plays that a shrink may take.
+/// Maximum runs per shrink.
 const PLAY_COUNT_MAX: usize = 200;
 
-/// The smallest case found that breaks what this one breaks first; itself if it breaks nothing.
+/// Returns the smallest case found that violates this case's first rule. A passing case is returned
+/// unchanged.
 pub fn shrink(case: &Case) -> Case {
     let Some(rule) = rule(case) else { return case.clone() };
     let (mut best, mut plays) = (case.clone(), 0);

@@ -1,4 +1,4 @@
-//! A client's connection to a node: bytes both ways, in order, and an end.
+//! A simulated client socket: an ordered byte stream in each direction.
 
 use std::{
     cell::{Cell, RefCell},
@@ -15,7 +15,7 @@ use crate::{
 
 const MICROSECOND: u64 = 1_000;
 
-/// What one end gets from its connection.
+/// Input received by one end of a socket.
 #[derive(Debug)]
 pub enum Heard {
     /// Bytes, as the other end wrote them.
@@ -24,18 +24,18 @@ pub enum Heard {
     End,
 }
 
-/// See the module. The client's end lives outside of all nodes.
+/// A client connection. The client's end runs outside all nodes.
 pub struct Socket {
     process: ProcessId,
     desk: RefCell<Option<(Rc<Desk>, ConnId)>>,
-    /// With the time when it was there, whether the client looked or not.
+    /// The client's unread input, with arrival times.
     heard: RefCell<VecDeque<(Heard, u64)>>,
     notify: Notify,
     dice: RefCell<Dice>,
     /// When the last bytes each way arrive.
     there_ns: Cell<u64>,
     back_ns: Cell<u64>,
-    /// While the node has paused reading: what has arrived since.
+    /// Input buffered while the node has paused reading.
     unread: RefCell<Option<Vec<Heard>>>,
     /// When the node last resumed reading.
     resumed_ns: Cell<u64>,
@@ -72,7 +72,7 @@ impl Socket {
     }
 
     fn send(&self, work: impl FnOnce() + 'static) {
-        // After the end of a run nobody is there.
+        // There is no executor after the run has finished.
         if let Some(executor) = Executor::try_current() {
             executor.after(self.process, self.delay(&self.there_ns), work);
         }
@@ -123,7 +123,7 @@ impl Socket {
         self.unread.borrow().is_some() || self.resumed_ns.get() > since_ns
     }
 
-    /// What the client hears next, and when it was there.
+    /// Waits for the client's next input and its arrival time.
     pub async fn next(&self) -> (Heard, u64) {
         loop {
             match self.take() {
@@ -133,7 +133,7 @@ impl Socket {
         }
     }
 
-    /// What is there already.
+    /// Returns input that has already arrived.
     pub fn take(&self) -> Option<(Heard, u64)> {
         self.heard.borrow_mut().pop_front()
     }

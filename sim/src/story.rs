@@ -1,4 +1,4 @@
-//! What happened in a run, in words, with the time: told only when somebody wants to read it.
+//! A timestamped trace of a run. Lines are formatted only if tracing is enabled.
 
 use std::{
     cell::RefCell,
@@ -11,20 +11,20 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use crate::runtime::Executor;
 
-/// How much is told.
+/// Trace verbosity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Detail {
-    /// Nothing.
+    /// No trace.
     #[default]
     None,
-    /// What clients and operators see.
+    /// Events visible to clients and operators.
     Story,
-    /// And what passes between the rules and the world, and what the node logs.
+    /// Also the core's events and effects, and node logs.
     Effects,
 }
 
 thread_local! {
-    /// The story of this thread's run.
+    /// The trace of this thread's run.
     static CURRENT: RefCell<Option<Rc<Story>>> = const { RefCell::new(None) };
 }
 
@@ -35,21 +35,21 @@ pub struct Story {
 }
 
 impl Story {
-    /// That of the run that begins on this thread.
+    /// Starts the trace of a new run on this thread.
     pub fn begin(detail: Detail) -> Rc<Self> {
         let story = Rc::new(Self { detail, lines: RefCell::default() });
         CURRENT.with(|current| current.replace(Some(story.clone())));
         story
     }
 
-    /// Adds a line for whoever wants to know everything.
+    /// Records a line at the `Effects` level.
     pub fn detail(&self, line: impl FnOnce() -> String) {
         if self.detail == Detail::Effects {
             self.tell(line);
         }
     }
 
-    /// Adds a line.
+    /// Records a line if tracing is enabled.
     pub fn tell(&self, line: impl FnOnce() -> String) {
         if self.detail > Detail::None {
             let now_us = Executor::try_current().map_or(0, |executor| executor.now_ns() / 1_000);
@@ -64,14 +64,14 @@ impl Story {
     }
 }
 
-/// Lets the log of the simulated nodes into the story of the run that makes it. Once per process.
+/// Routes node logs into the current run's trace. Call once per process.
 pub fn tell_logs() {
     let logs = tracing_subscriber::fmt()
         .with_max_level(Level::DEBUG)
         .with_ansi(false)
         .without_time()
         .with_writer(Logs);
-    // Somebody else may want the logs.
+    // Another subscriber may already be installed.
     let _ = logs.try_init();
 }
 

@@ -1,4 +1,4 @@
-//! Plays many seeds, on all cores.
+//! Runs many seeds on all cores.
 
 use std::{
     ops::Range,
@@ -29,7 +29,7 @@ pub fn sweep(seeds: Range<u64>, visit: impl Fn(u64) + Sync) {
     });
 }
 
-/// The first of these seeds that finds a planted fault, and what it breaks.
+/// The first seed that detects an injected bug, and its violation.
 pub fn first_to_find(planted: Planted, seeds: Range<u64>) -> Option<(u64, Violation)> {
     let first = AtomicU64::new(u64::MAX);
     let found: Mutex<Option<(u64, Violation)>> = Mutex::default();

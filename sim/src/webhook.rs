@@ -1,4 +1,4 @@
-//! The receiver of webhooks: takes everything, and remembers what it was told first.
+//! A mock webhook receiver that accepts and records events.
 
 use std::{
     cell::RefCell,
@@ -18,13 +18,13 @@ use crate::{
 #[derive(Default)]
 pub struct Receiver {
     statuses: RefCell<Vec<Status>>,
-    /// The last status by slot: who leads next may tell those before once more.
+    /// The last status event number per Raft group, because a new leader may redeliver earlier
+    /// ones.
     last: RefCell<BTreeMap<SlotId, u64>>,
     offline: RefCell<Vec<Offline>>,
 }
 
 impl Receiver {
-    /// It is told something.
     pub fn take(&self, dispatch: &Dispatch) {
         match &dispatch.what {
             WebhookEvent::Stored(_) => {}
@@ -44,7 +44,7 @@ impl Receiver {
         }
     }
 
-    /// Who is online, as far as it was told.
+    /// The users last reported online.
     pub fn online(&self) -> BTreeSet<String> {
         let statuses = self.statuses.borrow();
         let online = told_online(&statuses).into_iter().filter(|(_, is_online)| *is_online);
@@ -56,7 +56,7 @@ impl Receiver {
         self.offline.borrow().iter().any(|event| event.at >= since && event.uid == uid)
     }
 
-    /// Hands over what it knows.
+    /// Moves the recorded events into the history.
     pub fn tell(&self, history: &mut History) {
         history.statuses = self.statuses.take();
         history.offline = self.offline.take();

@@ -1,4 +1,4 @@
-//! What is between hosts: how long a packet takes from one to another, and whether it comes at all.
+//! The network between hosts: latency, packet loss and partitions.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
@@ -7,20 +7,20 @@ use jindou_core::id::NodeId;
 use crate::runtime::Dice;
 
 const MILLISECOND: u64 = 1_000_000;
-/// The first pause before TCP sends again what got no answer, and the longest that is of interest.
+/// The range of simulated TCP retransmission delays.
 const RESEND_MIN_NS: u64 = 200 * MILLISECOND;
 const RESEND_MAX_NS: u64 = 1_600 * MILLISECOND;
 
 /// One direction between two hosts.
 #[derive(Clone, Copy, Debug)]
 pub struct Wire {
-    /// Nothing comes through.
+    /// All packets are dropped.
     pub is_cut: bool,
-    /// The shortest way, in microseconds.
+    /// Minimum latency.
     pub min_us: u64,
-    /// The longest.
+    /// Maximum latency.
     pub max_us: u64,
-    /// Per cent of the packets that are lost: what they carry, and all behind it, comes late.
+    /// Packet loss. A lost packet delays its data and everything after it.
     pub loss_percent: u64,
 }
 
@@ -30,7 +30,7 @@ impl Default for Wire {
     }
 }
 
-/// The wires of a run; clients have none, and reach every host that is there.
+/// All paths between nodes. Clients are unaffected and can reach every running host.
 pub struct Wires {
     all: RefCell<BTreeMap<(NodeId, NodeId), Wire>>,
     /// Until when each direction is transmitting, if bandwidth is bounded.
@@ -39,7 +39,7 @@ pub struct Wires {
 }
 
 impl Wires {
-    /// All are good.
+    /// Creates a healthy network.
     pub fn new(dice: Dice) -> Self {
         Self { all: RefCell::default(), busy_ns: RefCell::default(), dice: RefCell::new(dice) }
     }
@@ -49,7 +49,7 @@ impl Wires {
         self.all.borrow_mut().insert((from, to), wire);
     }
 
-    /// All are good again.
+    /// Removes all network faults.
     pub fn heal(&self) {
         self.all.borrow_mut().clear();
     }
@@ -75,7 +75,7 @@ impl Wires {
         *busy_ns
     }
 
-    /// A packet that arrives now does not if the wire is cut: when it is sent again.
+    /// Returns the retransmission delay if the path is partitioned.
     pub fn stall_ns(&self, from: NodeId, to: NodeId) -> Option<u64> {
         let is_cut = self.wire(from, to).is_cut;
         is_cut.then(|| self.dice.borrow_mut().between(RESEND_MIN_NS, RESEND_MAX_NS))

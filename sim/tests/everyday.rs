@@ -1,4 +1,4 @@
-//! The seeds that every change is held against. More of them: `cargo xtask sim --seeds 10000`.
+//! The seeds run for every change. To run more: `cargo xtask sim --seeds 10000`.
 
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 

@@ -1,4 +1,4 @@
-//! What the simulator has found, as the smallest case that showed it, each told by its name.
+//! Regression tests: the smallest cases that reproduced bugs found by the simulator.
 
 use jindou_sim::{
     Case, Detail,
@@ -10,7 +10,7 @@ use jindou_sim::{
     workload::Habit,
 };
 
-/// Clients only send and read, as when these were found.
+/// A case whose clients only send and read.
 fn plain(seed: u64) -> Case {
     Case { habits: Vec::new(), ..Case::unconstrained(seed) }
 }
@@ -70,7 +70,7 @@ fn a_wall_clock_that_jumps_ahead_ends_no_window_of_remembered_sends() {
 #[test]
 fn a_session_has_no_gap_when_the_home_that_let_messages_go_by_is_out_of_reach() {
     holds(23495, 3, 2, &[Cut, Cut, Cut]);
-    // That home led in a term of which the session's node has heard nothing.
+    // The presence owner led in a term that the session's node never saw.
     holds(59530, 5, 3, &[Flap, CutAll, Flap]);
 }
 
@@ -87,7 +87,7 @@ fn nobody_leads_who_knows_messages_from_a_snapshot_that_are_on_their_way() {
     holds(83946, 3, 3, &[CutOneWay]);
 }
 
-/// Cases with the clusters that they begin with.
+/// Uses the seed's own cluster and faults, without workload features.
 #[track_caller]
 fn holds_whole(seed: u64) {
     keeps_promises(&plain(seed));
@@ -140,7 +140,7 @@ fn a_node_that_has_just_started_tells_other_words_under_a_used_number_apart() {
     });
 }
 
-/// Cases as they are drawn, with all that clients do.
+/// Uses the generated case, including its workload features.
 #[track_caller]
 fn holds_as_drawn(seed: u64) {
     keeps_promises(&Case::unconstrained(seed));

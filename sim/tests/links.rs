@@ -1,4 +1,4 @@
-//! The links of a simulation keep what the real ones promise.
+//! Simulated links satisfy the contract of real links.
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
@@ -24,7 +24,7 @@ use self::contract::Pair as _;
 /// Carries 1,000 of the tests' envelopes per second and buffers 2,000.
 const NARROW: Capacity = Capacity { bandwidth: 24_000, buffer_size: 48_000 };
 
-/// What a shard was told.
+/// Records a shard's link events.
 #[derive(Default)]
 struct Ears {
     shard: u16,
@@ -97,7 +97,7 @@ impl Pair {
         Self { executor, wires, process, links, ears, numbers }
     }
 
-    /// Lets time pass until there is something.
+    /// Advances time until the closure returns a value.
     fn until<T>(&self, mut look: impl FnMut() -> Option<T>) -> T {
         self.executor.block_on(async {
             loop {
@@ -147,7 +147,7 @@ impl contract::Pair for Pair {
         })
     }
 
-    /// Longer than a node waits for an answer.
+    /// Partitions the nodes for longer than the ping timeout.
     fn cut(&self) {
         let wires = self.wires.clone();
         for (from, to) in [(1, 2), (2, 1)] {

@@ -1,13 +1,13 @@
-//! The simulator finds what was put in on purpose: here those faults that a few seeds find, all of
-//! them with `cargo xtask sim --planted 2000`. The seeds are those that did so first; after a change
-//! another one may be needed, so the search goes on from there.
+//! Checks that the simulator detects injected bugs. This covers those that need few seeds;
+//! `cargo xtask sim --planted 2000` covers all. Code changes can shift which seed detects a bug, so
+//! each search continues from the listed seed.
 
 use jindou_sim::{Case, Detail, first_to_find, planted::Planted, play};
 
-/// How far the search goes on.
+/// Seeds to try per bug.
 const COUNT: u64 = 300;
 
-/// The seeds that found a fault first.
+/// The first seed known to detect each bug.
 const FOUND: &[(Planted, u64)] = &[
     (Planted::EntriesSwapped, 0),
     (Planted::NoDedupe, 1),

@@ -1,4 +1,4 @@
-//! A seed tells the same story each time: what is found can be played again.
+//! Determinism: a seed always produces the same trace, so failures can be replayed.
 
 use jindou_sim::{Case, Detail, play};
 

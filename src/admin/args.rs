@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-/// Look at a running cluster, and change it.
+/// Inspect and administer a running cluster.
 #[derive(Args, Clone, Debug)]
 #[command(
     after_help = "Any node of the cluster may be asked. It answers with what it can find out:\n\
@@ -21,20 +21,20 @@ use clap::{Args, Subcommand};
     jindou cluster recover 1001             the others are lost for ever: 1001 goes on alone"
 )]
 pub struct ClusterArgs {
-    /// HTTP API of any node [default: from httpAddr of the settings, on this machine]
+    /// HTTP API URL of any node [default: httpAddr of the local configuration]
     #[arg(long, value_name = "URL", global = true)]
     pub server: Option<String>,
 
-    /// Manager token; better in WK_MANAGERTOKEN, where other users of the machine don't see it
+    /// Manager token; prefer WK_MANAGERTOKEN, which other local users cannot see
     #[arg(long, value_name = "TOKEN", global = true)]
     pub token: Option<String>,
 
-    /// What to do
+    /// Subcommand to run
     #[command(subcommand)]
     pub command: ClusterCommand,
 }
 
-/// What to do with the cluster.
+/// The subcommands of `jindou cluster`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum ClusterCommand {
     /// Show nodes and slots; exit status 1 when a slot or the metadata group is unavailable, or a disk is at its reserve
@@ -50,58 +50,59 @@ pub enum ClusterCommand {
         #[arg(long, value_name = "SECONDS", default_value_t = 300)]
         timeout: u64,
     },
-    /// Give a slot from one node to another
+    /// Move a slot from one node to another
     ///
-    /// Where both hold a copy and FROM leads, TO takes the lead. Else TO gets a copy, and when it
-    /// has caught up FROM gives its own away.
+    /// If both hold a replica and FROM is the leader, leadership is transferred. Otherwise TO
+    /// receives a replica, and FROM drops its own once TO has caught up.
     Move {
-        /// The slot
+        /// Slot number
         slot: u16,
-        /// The node that gives
+        /// Source node ID
         #[arg(value_parser = clap::value_parser!(u16).range(1..=1023))]
         from: u16,
-        /// The node that takes
+        /// Target node ID
         #[arg(value_parser = clap::value_parser!(u16).range(1..=1023))]
         to: u16,
     },
-    /// Let a node lead nothing, so that it may be stopped without anybody noticing
+    /// Transfer all leadership away from a node so that it can be stopped safely
     ///
-    /// Waits until others lead all of its slots, and fails if some would lose their majority without it. It keeps its
-    /// copies, and leads nothing after a restart either, until `resume`.
+    /// Waits until other nodes lead all its slots, and fails if stopping it would lose quorum. The
+    /// node keeps its replicas and stays drained across restarts until `resume`.
     Drain {
-        /// The node
+        /// Node ID
         #[arg(value_parser = clap::value_parser!(u16).range(1..=1023))]
         node: u16,
     },
-    /// Let a drained node lead its share again
+    /// Make a drained node eligible for leadership again
     Resume {
-        /// The node
+        /// Node ID
         #[arg(value_parser = clap::value_parser!(u16).range(1..=1023))]
         node: u16,
     },
-    /// Take a node out of the cluster: the others take over what it holds
+    /// Move a node's replicas to the other nodes and remove it from the cluster
     ///
-    /// Waits until it is gone. When interrupted the removal goes on; `keep` takes it back.
+    /// Waits for completion. The removal continues if this command is interrupted; `keep` cancels
+    /// it.
     Remove {
-        /// The node
+        /// Node ID
         #[arg(value_parser = clap::value_parser!(u16).range(1..=1023))]
         node: u16,
-        /// Only start it
+        /// Start the removal without waiting for it
         #[arg(long)]
         no_wait: bool,
     },
-    /// Take back the removal of a node that is not gone yet
+    /// Cancel a removal that is still in progress
     Keep {
-        /// The node
+        /// Node ID
         #[arg(value_parser = clap::value_parser!(u16).range(1..=1023))]
         node: u16,
     },
-    /// Give a node another address: it has moved, or an empty machine replaces a dead one
+    /// Change a node's address after moving it or replacing its machine
     Replace {
-        /// The node
+        /// Node ID
         #[arg(value_parser = clap::value_parser!(u16).range(1..=1023))]
         node: u16,
-        /// Where the other nodes reach it from now on
+        /// New peer address of the node
         #[arg(value_name = "HOST:PORT")]
         addr: String,
     },
@@ -130,12 +131,13 @@ pub enum ClusterCommand {
         #[arg(long, value_name = "NODE", value_parser = clap::value_parser!(u16).range(1..=1023))]
         keep: u16,
     },
-    /// Give up a majority that is lost for ever: the node that is asked goes on as a cluster of its own
+    /// Recover from permanent quorum loss: the contacted node continues as a new cluster
     ///
-    /// What it has counts from then on. Messages that were acknowledged shortly before the loss may be missing, and so
-    /// is every slot of which it held no copy. Other nodes join it again from empty directories.
+    /// Its data becomes authoritative. Messages acknowledged shortly before the failure may be
+    /// lost, as is every slot of which it held no replica. Other nodes rejoin with empty data
+    /// directories.
     Recover {
-        /// The node that is asked, so that it is no other by mistake
+        /// ID of the node that receives the request, as a safeguard
         #[arg(value_parser = clap::value_parser!(u16).range(1..=1023))]
         node: u16,
     },

@@ -1,12 +1,11 @@
-//! The cluster's document, as GET /cluster/info tells it, and the figures that
-//! an operator wants of it.
+//! The response of GET /cluster/info, and the summaries derived from it.
 
 use std::fmt;
 use std::io::{self, Write};
 
 use serde::Deserialize;
 
-/// The document. Fields that are zero are left out on the wire.
+/// The cluster state. The server omits fields that are zero.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct ClusterInfo {
@@ -20,7 +19,7 @@ pub(super) struct ClusterInfo {
     pub(super) diverged: Vec<u16>,
 }
 
-/// What POST /cluster/recover answers.
+/// The response of POST /cluster/recover.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Recovery {
@@ -30,7 +29,7 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    /// Writes what an operator must know now.
+    /// Prints the outcome and the next steps.
     pub(super) fn show(&self, node: u16, out: &mut dyn Write) -> io::Result<()> {
         writeln!(
             out,
@@ -52,7 +51,7 @@ impl Recovery {
     }
 }
 
-/// Slots by their numbers; the last is that of the cluster's own group.
+/// Formats slot numbers; `u16::MAX` is the metadata group.
 fn named(slots: &[u16]) -> String {
     let name = |slot: &u16| match *slot {
         u16::MAX => "the cluster's own group".to_owned(),
@@ -93,7 +92,7 @@ impl Node {
         self.status == 4
     }
 
-    /// Whether it is to lead nothing.
+    /// Whether it is excluded from leadership.
     pub(super) fn is_drained(&self) -> bool {
         self.status == 5
     }
@@ -109,10 +108,10 @@ impl Node {
     }
 }
 
-/// What a node holds.
+/// The replica and leader counts of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Share {
-    /// Slots of which it has a copy, one that is being made included.
+    /// Slots with a replica on the node, including learners.
     pub(super) copies: usize,
     /// Slots that it leads.
     pub(super) leads: usize,
@@ -130,7 +129,7 @@ impl ClusterInfo {
         self.nodes.is_empty() || self.slots.is_empty()
     }
 
-    /// What must come back before writes are taken again.
+    /// Describes the nodes that must return before writes can resume.
     pub(super) fn missing(&self) -> Option<&str> {
         self.missing.as_deref()
     }
@@ -161,19 +160,19 @@ impl ClusterInfo {
         }
     }
 
-    /// The slots that nobody leads.
+    /// The slots that have no leader.
     pub(super) fn without_leader(&self) -> Vec<u16> {
         self.slots.iter().filter(|slot| slot.leader == 0).map(|slot| slot.id).collect()
     }
 
-    /// How many live copies a slot should have: as many as wanted, as far as there are nodes for
-    /// it that are to stay, be they online or not.
+    /// The replication factor, capped by the number of voting nodes (online or not) that are not
+    /// leaving.
     fn copies_wanted(&self) -> usize {
         let may_hold = |node: &&Node| node.allow_vote && !node.is_leaving();
         self.slot_replica_count.min(self.nodes.iter().filter(may_hold).count())
     }
 
-    /// The nodes that answer and have a copy of a slot.
+    /// The online nodes with an up-to-date replica of a slot.
     fn live_copies(&self, slot: &Slot) -> impl Iterator<Item = u64> {
         let is_online = move |id: &u64| self.node(*id).is_some_and(|node| node.online);
         slot.replicas.iter().copied().filter(move |id| {
@@ -181,13 +180,13 @@ impl ClusterInfo {
         })
     }
 
-    /// How many slots have too few copies on nodes that answer.
+    /// The number of slots with too few live replicas.
     fn under_replicated(&self) -> usize {
         let wanted = self.copies_wanted();
         self.slots.iter().filter(|slot| self.live_copies(slot).count() < wanted).count()
     }
 
-    /// How many slots take no writes when a node stops: they need more than half of their copies.
+    /// The number of slots that lose quorum if the node stops.
     pub(super) fn halted_without(&self, node: u64) -> usize {
         self.slots.iter().filter(|slot| self.needs(slot, node)).count()
     }
@@ -215,7 +214,7 @@ impl ClusterInfo {
         }
     }
 
-    /// What has no leader or makes no progress.
+    /// Describes the groups that are leaderless or stalled.
     pub(super) fn unavailable(&self) -> Option<String> {
         self.describe("unavailable", |slot| slot.leader == 0 || slot.stalled)
     }
@@ -256,8 +255,8 @@ impl ClusterInfo {
             .all(|node| self.halted_without(node.id) == 0 && !self.metadata_needs(node.id))
     }
 
-    /// What a drained node waits for; nothing when others lead all slots. One without a leader may yet be led
-    /// by that node.
+    /// Describes what a drain is waiting for; `None` once other nodes lead all slots. A leaderless
+    /// slot may still elect the drained node.
     pub(super) fn left_to_drain(&self, node: u64) -> Option<String> {
         let (leads, without) = (self.share(node).leads, self.without_leader().len());
         if (leads, without) == (0, 0) {
@@ -269,7 +268,7 @@ impl ClusterInfo {
         Some(format!("node {node} still leads {leads} slots, {without} have no leader{missing}"))
     }
 
-    /// The slots that change their copies or leader.
+    /// The slots whose membership or leader is changing.
     fn moving(&self) -> Vec<u16> {
         let moves = |slot: &&Slot| slot.changing || !slot.learners.is_empty();
         self.slots.iter().filter(moves).map(|slot| slot.id).collect()
@@ -285,7 +284,7 @@ impl ClusterInfo {
             let addr = if node.cluster_addr.is_empty() { "-" } else { &node.cluster_addr };
             rows.push([
                 node.id.to_string(),
-                // What another machine says must not reach the terminal as a command to it.
+                // Escape remote input so that it cannot inject terminal control sequences.
                 addr.escape_debug().to_string(),
                 if node.online { "yes" } else { "no" }.to_owned(),
                 node.status().to_owned(),

@@ -1,8 +1,7 @@
-//! `jindou cluster`: what an operator asks of a running cluster, over the HTTP API of one node
+//! `jindou cluster`: administers a running cluster through one node's HTTP API
 //! (docs/http-api.md#cluster).
 //!
-//! It knows the routes and nothing of the node that answers them, so it works from any machine that
-//! reaches one.
+//! It uses only HTTP routes, so it works from any machine that can reach a node.
 
 mod args;
 mod cluster_info;
@@ -23,45 +22,45 @@ use cluster_info::{ClusterInfo, Node, Recovery};
 use crate::config::{self, Config, ListenAddr, Sources};
 use crate::trust;
 
-/// How often to look whether a removed node is gone.
+/// Interval between polls of the cluster state.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How many looks in a row may fail: a node that restarts is away for that long.
+/// Consecutive failed polls to tolerate; enough to cover a node restart.
 const FAILURES_MAX: u32 = 30;
-/// How many slots without a leader to name.
+/// Maximum number of leaderless slots to list.
 const NAMED_MAX: usize = 20;
 
-/// Carries out a command, and writes what an operator wants to read to `out`.
+/// Runs a command and writes its output to `out`.
 ///
 /// # Errors
-/// The server can't be reached or refuses; for `status`: a slot has no leader.
+/// The server is unreachable or rejects the request; for `status`, a slot has no leader.
 pub fn run(args: &ClusterArgs, sources: &Sources, out: &mut dyn Write) -> anyhow::Result<()> {
     let from_environment = std::env::var("WK_MANAGERTOKEN").ok();
     let server = Server::find(args, from_environment, || Ok(config::load(sources)?))?;
     server.carry_out(&args.command, out, PAUSE)
 }
 
-/// Which server to ask, and the token that opens it.
+/// The URL and manager token of the node to contact.
 #[derive(Debug, PartialEq, Eq)]
 struct Server {
     url: String,
     token: Option<String>,
 }
 
-/// An error as the API words it.
+/// The body of an API error response.
 #[derive(Deserialize)]
 struct Refusal {
     msg: String,
 }
 
-/// What `/health` answers when not all is well.
+/// The body of a failing `/health` response.
 #[derive(Deserialize)]
 struct Unhealthy {
     message: String,
 }
 
 impl Server {
-    /// Arguments win over the environment, that over the settings. Settings are only read for the
-    /// node on this machine: their token must not go to a server that somebody typed.
+    /// Arguments override the environment, which overrides the configuration. The configuration is
+    /// read only for the local node: its token must not be sent to a server given with `--server`.
     fn find(
         args: &ClusterArgs,
         from_environment: Option<String>,
@@ -106,7 +105,7 @@ impl Server {
                 self.ask("POST", &format!("/cluster/nodes/{node}/drain"), "{}")?;
                 let cluster_info = self.wait_until_others_lead((*node).into(), out, pause)?;
                 let halted = cluster_info.halted_without((*node).into());
-                // A script must not go on to stop it.
+                // Fail so that a script does not proceed to stop the node.
                 ensure!(
                     halted == 0,
                     "node {node} leads nothing; do not stop it: {halted} slots would lose their \
@@ -195,14 +194,15 @@ impl Server {
         bail!("slots without a leader ({}): {}", without.len(), named.join(", "))
     }
 
-    /// What `/health` says is wrong: a node without a cluster names there whom it waits for.
+    /// The problem reported by `/health`. A node that has not joined yet lists the peers it is
+    /// waiting for.
     fn complaint(&self) -> Option<String> {
         let (status, text) = self.api(None).ask("GET", "/health", "").ok()?;
         let health = serde_json::from_str::<Unhealthy>(&text).ok().filter(|_| status != 200)?;
         Some(health.message.escape_debug().to_string())
     }
 
-    /// Looks until others lead all slots, and tells what is left. Gives the cluster as it is then.
+    /// Polls until other nodes lead all slots, printing progress. Returns the final cluster state.
     fn wait_until_others_lead(
         &self,
         node: u64,
@@ -229,7 +229,7 @@ impl Server {
         })
     }
 
-    /// Looks until a node that is leaving is no member any more, and tells how far it is.
+    /// Polls until a leaving node is no longer a member, printing progress.
     fn wait_until_gone(
         &self,
         node: u64,
@@ -255,7 +255,7 @@ impl Server {
         })
     }
 
-    /// Looks at the cluster again and again until `look` has found what it waits for.
+    /// Polls the cluster state until `check` returns a value.
     fn follow<T>(
         &self,
         what: &str,
@@ -287,12 +287,12 @@ impl Server {
         let text = self.ask("GET", "/cluster/info", "")?;
         let cluster_info: ClusterInfo =
             serde_json::from_str(&text).context("GET /cluster/info: not what was expected")?;
-        // A cluster without slots must not look as if all was well.
+        // An empty response must not be reported as healthy.
         ensure!(!cluster_info.is_empty(), "GET /cluster/info: it tells of no nodes or no slots");
         Ok(cluster_info)
     }
 
-    /// Its URL, for messages.
+    /// The URL without credentials, for error messages.
     fn shown(&self) -> String {
         config::without_secrets(&self.url)
     }
@@ -301,7 +301,7 @@ impl Server {
         Api::trusting(trust::system(), &self.url, token)
     }
 
-    /// The body of an answer with status 200; every other one is an error in plain words.
+    /// Returns the body of a 200 response and turns any other status into a readable error.
     fn ask(&self, method: &str, path: &str, body: &str) -> anyhow::Result<String> {
         let (status, text) = self
             .api(self.token.as_deref())
@@ -326,7 +326,7 @@ impl Server {
     }
 }
 
-/// The URL at which a listener is reached from its own machine.
+/// The URL for reaching a listener from the same machine.
 fn local(listener: &ListenAddr) -> String {
     let port = listener.port;
     match listener.host.as_str() {

@@ -7,8 +7,7 @@ use std::thread::JoinHandle;
 use super::*;
 use crate::config::tests::config;
 
-/// Answers as many requests as it has answers, one connection each, and gives them back: head and
-/// body as they came.
+/// Serves the given responses, one per connection. The thread returns the raw requests.
 fn scripted(answers: Vec<(u16, String)>) -> (Server, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -41,7 +40,7 @@ fn read(socket: &mut TcpStream) -> String {
     }
 }
 
-/// What a command writes, or why it fails, and the requests that it made.
+/// Returns a command's output, its result and the requests it sent.
 fn play(
     command: &ClusterCommand,
     answers: impl IntoIterator<Item = (u16, String)>,
@@ -61,7 +60,7 @@ fn refused(text: &str) -> (u16, String) {
     (400, format!(r#"{{"msg":"{text}","status":400}}"#))
 }
 
-/// A cluster of 1001, 1002 and 1003, with node 1002 in this status, or gone.
+/// A cluster of nodes 1001 to 1003, where node 1002 has this status or is absent.
 fn info(status_of_1002: Option<u8>, slots: &str) -> (u16, String) {
     let node = |id: u64, status: u8| {
         format!(
@@ -195,11 +194,11 @@ fn a_drained_node_is_watched_until_others_lead() {
     let by = |leader: &str| LED.replace(r#""leader":1002"#, &format!(r#""leader":{leader}"#));
     let answers = [
         ok(),
-        // The node that is asked need not know at once.
+        // The contacted node may learn of the drain late.
         info(Some(3), LED),
         info(Some(5), LED),
         (502, "gone".to_owned()),
-        // Whoever is elected now may be the same.
+        // The drained node could still win this election.
         info(Some(5), &by("0")),
         info(Some(5), &by("1003")),
     ];
@@ -226,7 +225,7 @@ fn a_drained_node_that_others_need_must_not_be_stopped() {
     let (out, outcome, _) = play(&command, [ok(), info(Some(5), slots)]);
     let wanted = "node 1002 leads nothing; do not stop it: 2 slots would lose their majority and take no writes";
     assert_eq!((out.as_str(), outcome), ("", Err(wanted.to_owned())));
-    // One is away already.
+    // Another node is already offline.
     let (status, body) = info(Some(5), r#"{"leader":1001,"replicas":[1001,1002,1003]}"#);
     let away = body.replacen(r#""online":true"#, r#""online":false"#, 1);
     assert_ne!(away, body);
@@ -294,7 +293,7 @@ fn a_removal_is_watched_until_the_node_is_gone() {
     let down = || (502, "gone".to_owned());
     let answers = [
         ok(),
-        // The node that is asked need not know at once.
+        // The contacted node may learn of the removal late.
         info(Some(3), LED),
         info(Some(4), LED),
         down(),

@@ -1,29 +1,28 @@
-//! Addresses that the node gives to clients or calls itself. What people write there is mended where
-//! it is certain what they mean, and told where it is not: a client that is sent to `<your-ip>` only
-//! sees that nothing answers.
+//! Normalizes advertised and outbound addresses. Unambiguous mistakes are corrected and others are
+//! reported, because a client sent to `<your-ip>` only sees a failed connection.
 
 use std::net::Ipv6Addr;
 
-/// What a setting holds.
+/// The address format that a setting expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
-    /// A host alone.
+    /// A host without a port.
     Host,
     /// `host:port`.
     HostPort,
-    /// A URL; its scheme when none is written.
+    /// A URL, with its default scheme.
     Url(&'static str),
 }
 
-/// An address as it will be used, and what was done to it, in words without any of its text: URLs may
-/// hold tokens.
+/// A normalized address and the corrections applied. Corrections never quote the address: URLs may
+/// contain tokens.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Mended {
     pub(super) text: String,
     pub(super) done: Vec<&'static str>,
 }
 
-/// Why nobody can be reached there, and the host that was written.
+/// The host of an unusable address, and the reason.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Unreachable {
     pub(super) host: String,
@@ -34,7 +33,7 @@ const QUOTES: &[char] =
     &['"', '\'', '`', '“', '”', '„', '‘', '’', '«', '»', '「', '」', '＂', '＇'];
 const PLACEHOLDER: &str = "a placeholder that nobody has filled in";
 
-/// Reads an address.
+/// Validates and normalizes an address.
 pub(super) fn read(written: &str, form: Form) -> Result<Mended, Unreachable> {
     let mut done = Vec::new();
     let trimmed = written.trim();
@@ -81,7 +80,7 @@ pub(super) fn read(written: &str, form: Form) -> Result<Mended, Unreachable> {
     Ok(Mended { text, done })
 }
 
-/// Host and port of `host:port`, `[v6]:port` and either alone.
+/// Splits `host:port` or `[v6]:port`; the port is optional.
 fn split(authority: &str) -> (&str, Option<&str>) {
     if let Some((host, port)) = authority.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return (host, port.strip_prefix(':'));
@@ -113,8 +112,8 @@ fn why_unreachable(host: &str, port: Option<&str>) -> Option<&'static str> {
     }
 }
 
-/// Whether a host is what samples write where the reader's own belongs: `your-server-ip`,
-/// `xxx.xxx.xxx.xxx`, `SERVER_IP`, or words in Chinese. A name with a dot may be one of the net, whatever its words.
+/// Whether a host is a placeholder from an example: `your-server-ip`, `xxx.xxx.xxx.xxx`,
+/// `SERVER_IP` or Chinese text. A dotted name may be a real domain, whatever words it contains.
 fn is_stand_in(host: &str) -> bool {
     if host.contains('.') {
         return is_masked(host);
@@ -126,13 +125,13 @@ fn is_stand_in(host: &str) -> bool {
         || host.eq_ignore_ascii_case("ip")
 }
 
-/// Whether one of its words stands for something else in samples.
+/// Whether the host contains a typical placeholder word.
 fn has_stand_in(host: &str) -> bool {
     let mut words = host.split(['.', '-', '_', ' ']);
     words.any(|word| word.eq_ignore_ascii_case("your") || (word.len() > 1 && is_x(word)))
 }
 
-/// Whether a host has x for all its labels, or for some numbers of an IPv4 address.
+/// Whether all labels of a host, or some octets of an IPv4 address, consist of `x`.
 fn is_masked(host: &str) -> bool {
     let is_number = |label: &str| !label.is_empty() && label.bytes().all(|b| b.is_ascii_digit());
     let labels: Vec<&str> = host.split('.').collect();

@@ -1,4 +1,4 @@
-//! Log-ins of clients with a JWT (docs/security.md#clients-with-a-jwt).
+//! Settings for client authentication with JWTs (docs/security.md#clients-with-a-jwt).
 
 use std::path::PathBuf;
 
@@ -7,19 +7,19 @@ use super::keys;
 use super::reader::Reader;
 use super::secret::without_secrets;
 
-/// Whose JWTs let clients in.
+/// Validation rules for client JWTs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientJwt {
-    /// Where the keys are that sign them.
+    /// Source of the verification keys.
     pub keys: KeySource,
-    /// Who must have issued them; `None`: whoever has a key.
+    /// Required issuer; `None` accepts any.
     pub issuer: Option<String>,
-    /// For whom they must be; `None`: for nobody in particular.
+    /// Required audience; `None` accepts only tokens without one.
     pub audience: Option<String>,
     pub claims: Claims,
 }
 
-/// Where keys are.
+/// The location of the verification keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeySource {
     /// PEM, or a JWKS.
@@ -28,7 +28,7 @@ pub enum KeySource {
     Address(String),
 }
 
-/// The names of the claims that say something of a client.
+/// The names of the claims that describe a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claims {
     pub uid: String,
@@ -47,7 +47,7 @@ impl Default for Claims {
 }
 
 impl ClientJwt {
-    /// `None`: clients show stored tokens alone.
+    /// Returns `None` if only stored tokens are accepted.
     pub(super) fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let claims = Claims {
             uid: reader.text(&keys::JWT_UID),
@@ -75,7 +75,7 @@ fn source(reader: &mut Reader<'_>) -> Option<KeySource> {
     Some(KeySource::Address(text))
 }
 
-/// Whether nobody on the way can give other keys.
+/// Whether the URL is protected against key substitution in transit.
 fn is_safe(url: &str) -> bool {
     let Some((scheme, rest)) = url.split_once("://") else {
         return false;
@@ -117,7 +117,7 @@ mod tests {
         }
     }
 
-    /// Whoever says which tokens are good wants them looked at.
+    /// Configuring keys implies that tokens should be checked.
     #[test]
     fn keys_turn_on_token_checks_unless_somebody_says_no() {
         let token_auth = |file: &str| config(file, &[]).admission.token_auth;

@@ -1,4 +1,4 @@
-//! This node's place among the others (docs/settings.md#cluster).
+//! Node identity and cluster membership settings (docs/settings.md#cluster).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,59 +14,59 @@ use super::value::duration_text;
 use super::warning::{ConfigWarning, Origin};
 use super::written::{Entry, shown};
 
-/// Port of a member written without one. The built-in default of `cluster.addr`, whatever that is set
-/// to: all nodes read the same list.
+/// Default port of a listed member. It does not follow `cluster.addr`, because all nodes read the
+/// same list.
 const MEMBER_PORT: u16 = 11110;
 
-/// A client or back end has an answer within this time, if only that nobody knows.
+/// Clients and backends get a response within this time, even if the outcome is unknown.
 const REQUEST_MAX: Duration = Duration::from_secs(5);
 
-/// What the node knows of the cluster before it has met it.
+/// The static cluster configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
-    /// This node's number, 1 to 1023; ten bits of every message id.
+    /// This node's ID, 1 to 1023; forms ten bits of every message ID.
     pub node_id: u16,
-    /// `host:port` at which other nodes reach this one; `None`: it cannot be joined.
+    /// Advertised peer address as `host:port`; `None`: no other node can join.
     pub server_addr: Option<String>,
-    /// Base URL of this node's HTTP API for other nodes, without a slash at the end.
+    /// Base URL of this node's HTTP API for other nodes, without a trailing slash.
     pub api_url: Option<String>,
-    /// Members at the first start, by id; empty: a single node.
+    /// Bootstrap members, sorted by ID; empty for a single node.
     pub init_nodes: Vec<Member>,
     /// A member to join through.
     pub seed: Option<Member>,
-    /// What all nodes know and prove to each other; `None`: the cluster draws one and keeps it.
+    /// Shared secret for peer authentication; `None`: the cluster generates and stores one.
     pub secret: Option<Secret>,
-    /// Nodes speak TLS with each other; `None`: plain.
+    /// TLS between nodes; `None`: plaintext.
     pub tls: Option<TlsFiles>,
     /// Whether this node holds data or only connections.
     pub role: Role,
-    /// Number of slots, 1 to 4096; counts at the first start of a cluster only.
+    /// Number of slots, 1 to 4096; used only at bootstrap.
     pub slot_count: u16,
-    /// Raft groups for them in a new cluster; `None`: as many as its shards can use.
+    /// Number of Raft groups in a new cluster; `None`: derived from the shard count.
     pub group_count: Option<u16>,
-    /// Copies of each slot if an operator fixed them; `None`: they follow the nodes.
+    /// Replication factor; `None`: derived from the node count.
     pub replica_count: Option<usize>,
-    /// A send or request waits so long for the leader of its slot.
+    /// How long a send or request waits for its Raft group's leader.
     pub request_timeout: Duration,
 }
 
-/// Where this node's certificate is, and whom it believes. PEM files.
+/// PEM files for mutual TLS between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Its certificate, with its chain.
+    /// This node's certificate chain.
     pub cert: PathBuf,
     /// Its private key.
     pub key: PathBuf,
     /// The CA of all nodes.
     pub ca: PathBuf,
-    /// Whether each certificate must say whose it is.
+    /// Whether each certificate must contain its node's ID.
     pub node_id_on: bool,
 }
 
-/// A node as written in a list.
+/// A node listed in the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its number, 1 to 1023.
+    /// Node ID, 1 to 1023.
     pub id: u16,
     /// `host:port`.
     pub addr: String,
@@ -75,7 +75,7 @@ pub struct Member {
 /// Whether a node holds data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Holds slots.
+    /// Holds replicas.
     Replica,
     /// Holds connections only.
     Proxy,
@@ -111,8 +111,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Only told: once a cluster is stored on disk these settings no longer count, and a node that had
-    /// them wrong must still start.
+    /// Only warns: these settings are ignored once the membership is stored, so they must not
+    /// prevent a restart.
     fn contradictions(&self, warnings: &mut Vec<ConfigWarning>) {
         if self.init_nodes.is_empty() {
             return;
@@ -142,7 +142,7 @@ impl Cluster {
     }
 }
 
-/// Longer than [`REQUEST_MAX`] nobody waits; v2.2.5's default is longer.
+/// Caps the timeout at [`REQUEST_TIMEOUT_MAX`]; v2.2.5's default is longer.
 fn request_timeout(reader: &mut Reader<'_>) -> Duration {
     let key = &keys::REQ_TIMEOUT;
     let written = reader.time(key);
@@ -161,8 +161,8 @@ fn request_timeout(reader: &mut Reader<'_>) -> Duration {
     REQUEST_MAX
 }
 
-/// A wrong number is fatal, an explicit 0 too: it is part of every message id, and two nodes that
-/// fall back to the same default would make the same ids.
+/// An invalid ID, including 0, is fatal: two nodes falling back to the same default would generate
+/// duplicate message IDs.
 fn node_id(reader: &mut Reader<'_>) -> Result<u16, ConfigError> {
     let warnings = reader.warnings.len();
     let id = reader.number(&keys::NODE_ID);
@@ -174,7 +174,7 @@ fn node_id(reader: &mut Reader<'_>) -> Result<u16, ConfigError> {
     u16::try_from(id).map_err(|_| ConfigError::NodeId { written: id.to_string() })
 }
 
-/// All files or none: half of them would leave links plain, or the node alone.
+/// Requires all files or none: a partial setup would leave links unencrypted or the node isolated.
 fn tls(reader: &mut Reader<'_>) -> Result<Option<TlsFiles>, ConfigError> {
     let keys = [&keys::CLUSTER_TLS_CERT, &keys::CLUSTER_TLS_KEY, &keys::CLUSTER_TLS_CA];
     let node_id_on = reader.flag(&keys::CLUSTER_TLS_NODE);
@@ -199,8 +199,9 @@ fn role(reader: &mut Reader<'_>) -> Result<Role, ConfigError> {
     Ok(if role == "proxy" { Role::Proxy } else { Role::Replica })
 }
 
-/// Items without `@` or with a strange id are skipped and told. A comma, which makes one item of a whole
-/// list, and a list of which nothing is left are fatal: the node would silently be alone.
+/// Skips items without `@` or a numeric ID, with a warning. A comma (which merges the list into one
+/// item) or a list with no valid item is fatal, because the node would silently start as a single
+/// node.
 fn init_nodes(reader: &mut Reader<'_>) -> Result<Vec<Member>, ConfigError> {
     let mut members = BTreeMap::new();
     let items = reader.list(&keys::INIT_NODES);
@@ -246,7 +247,8 @@ fn member_id(id: u64) -> Option<u16> {
     u16::try_from(id).ok().filter(|id| (1..=1023).contains(id))
 }
 
-/// One text, or a list whose first item counts (samples show it so; v2.2.5 ignores it then).
+/// Accepts a string or the first item of a list. Published examples use a list, which v2.2.5
+/// ignores.
 fn seed(reader: &mut Reader<'_>) -> Result<Option<Member>, ConfigError> {
     let key: &'static Key = &keys::SEED;
     let Some(Entry { raw, origin }) = reader.raw(key) else {
@@ -293,7 +295,7 @@ fn with_port(addr: &str) -> String {
     if has_port { addr.to_owned() } else { format!("{addr}:{MEMBER_PORT}") }
 }
 
-/// Shows lists of members the way they are understood.
+/// Records the normalized member list for `jindou config`.
 pub(super) fn show_members(reader: &mut Reader<'_>, members: &[Member]) {
     if let Some(in_force) = reader.in_force.get_mut(keys::INIT_NODES.name) {
         in_force.value =

@@ -1,10 +1,10 @@
-//! Which doors stand open by the settings, and what a node lacks that is to be closed (docs/security.md).
+//! Warnings about insecure settings, and the requirements of `profile: closed` (docs/security.md).
 
 use super::reader::Shown;
 use super::{Config, ConfigError, ManagerUser, Tls, keys};
 
 impl Config {
-    /// What stands open by these settings, in plain words, for the log at start (G19).
+    /// Describes each insecure setting for the startup log (G19).
     pub fn open_doors(&self) -> Vec<String> {
         let mut doors = Vec::new();
         let mut door = |open: bool, words: &str| {
@@ -77,7 +77,7 @@ impl Config {
         doors
     }
 
-    /// Whose word about the address of a client counts, for the log at start.
+    /// Describes the networks trusted to report client addresses, for the startup log.
     pub fn believed(&self) -> String {
         let in_force =
             self.in_force.get(keys::TRUSTED_PROXIES.name).map(|in_force| &in_force.value);
@@ -89,7 +89,7 @@ impl Config {
         format!("the word of a gateway about its client's address is believed from {gateways}")
     }
 
-    /// With `profile: closed`: whether everything is there that it asks for.
+    /// Checks the requirements of `profile: closed`, if selected.
     pub(super) fn ensure_closed(&self) -> Result<(), ConfigError> {
         if !self.is_closed {
             return Ok(());
@@ -107,7 +107,7 @@ impl Config {
         if missing.is_empty() { Ok(()) } else { Err(ConfigError::Closed { missing }) }
     }
 
-    /// Whether no other node is named, and none can join.
+    /// Whether no peer is configured and none can join.
     fn is_alone(&self) -> bool {
         let cluster = &self.cluster;
         cluster.server_addr.is_none()
@@ -116,5 +116,5 @@ impl Config {
     }
 }
 
-/// What v2.2.5 signs log-ins with when nothing is configured.
+/// The default signing key for manager logins in v2.2.5.
 const PUBLIC_JWT_SECRET: &str = "secret_wukongim";

@@ -1,4 +1,4 @@
-//! The events of webhooks, and which of them are wanted.
+//! Webhook event names and the `webhook.focusEvents` filter.
 
 use super::keys;
 use super::reader::Reader;
@@ -6,12 +6,12 @@ use super::warning::ConfigWarning;
 
 /// Messages that were stored.
 pub const NOTIFY: &str = "msg.notify";
-/// Messages for who is away.
+/// Messages for offline recipients.
 pub const OFFLINE: &str = "msg.offline";
-/// Who comes and goes.
+/// Changes of online status.
 pub const STATUS: &str = "user.onlinestatus";
 
-/// The events wanted, empty: all. Names of none are told.
+/// Returns the selected events; empty means all. Warns about unknown names.
 pub(super) fn read(reader: &mut Reader<'_>) -> Vec<String> {
     let all = [NOTIFY, OFFLINE, STATUS];
     let items = reader.list(&keys::WEBHOOK_FOCUS);

@@ -1,4 +1,4 @@
-//! Who judges what clients send, before it is stored (docs/hooks.md).
+//! Settings for moderating client messages before they are stored (docs/hooks.md).
 
 use std::{path::PathBuf, time::Duration};
 
@@ -6,20 +6,20 @@ use jindou_core::hook::Kinds;
 
 use super::{ConfigError, address::Form, keys, reader::Reader, secret::Secret};
 
-/// The hooks. Without an address and a list of words there are none.
+/// Hook settings. Hooks are disabled unless a URL or a word list is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hooks {
-    /// URL of a back end that judges.
+    /// URL of the moderation backend.
     pub before_send: Option<String>,
-    /// Signs what it is asked.
+    /// Key for signing hook requests.
     pub secret: Option<Secret>,
-    /// How long a message waits for it.
+    /// How long a message waits for a verdict.
     pub timeout: Duration,
-    /// Channel types in which a message goes on without a verdict.
+    /// Channel types that accept a message when no verdict is available.
     pub open: Kinds,
-    /// File of words that are looked for.
+    /// Path of the blocked-word list.
     pub words: Option<PathBuf>,
-    /// A message with one of them is refused; else they are masked.
+    /// Whether to reject messages with blocked words instead of masking the words.
     pub refuses_words: bool,
 }
 
@@ -35,7 +35,7 @@ impl Hooks {
         }
     }
 
-    /// Whether anybody judges.
+    /// Whether any hook is configured.
     pub fn are_on(&self) -> bool {
         self.before_send.is_some() || self.words.is_some()
     }

@@ -1,71 +1,73 @@
-//! Every key there is: its spelling, kind, default, bounds and a line about it. The example file, the
-//! environment names, `jindou config` and the defaults of [`super::Config`] all come from this table.
+//! The table of all settings: name, type, default, range and description. The example file,
+//! environment variable names, `jindou config` and the defaults of [`super::Config`] derive from
+//! it.
 //!
-//! Most keys are v2.2.5's, the limits are ours (docs/settings.md).
+//! Most keys come from v2.2.5; the limits are specific to Jindou (docs/settings.md).
 
 use std::time::Duration;
 
-/// One key.
+/// The definition of a setting.
 #[derive(Debug)]
 pub(super) struct Key {
-    /// Dotted name in its usual spelling; read without regard to case.
+    /// Dotted name, matched case-insensitively.
     pub(super) name: &'static str,
-    /// What may be written.
+    /// Value type and range.
     pub(super) kind: Kind,
-    /// What applies when nothing is written, as text of that kind; empty where it is derived.
+    /// Default value as a string; empty if derived.
     pub(super) default: &'static str,
-    /// What applies instead with `profile: closed`.
+    /// Default with `profile: closed`, if different.
     pub(super) closed: Option<&'static str>,
-    /// What writing it does.
+    /// Whether the setting is implemented.
     pub(super) effect: Effect,
-    /// Never shown: tokens, secrets, passwords.
+    /// Whether the value is redacted: tokens, secrets and passwords.
     pub(super) secret: bool,
-    /// It keeps somebody or something out: what cannot be used stops the start.
+    /// Whether this is a security setting, for which an invalid value is fatal.
     pub(super) guards: bool,
-    /// Unit, meaning, and what an empty default stands for.
+    /// Meaning, unit and behaviour when empty.
     pub(super) about: &'static str,
 }
 
-/// What may be written for a key.
+/// The value type of a setting.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
     Text,
-    /// One of these words, in any case.
+    /// One of these values, case-insensitive.
     Choice(&'static [&'static str]),
-    /// Yes or no, in the words of Go and of YAML.
+    /// A boolean in Go or YAML syntax.
     Bool,
-    /// A whole number within bounds.
+    /// An integer in an inclusive range.
     Int(i64, i64),
-    /// A count of bytes within bounds.
+    /// A size in bytes in an inclusive range.
     Bytes(i64, i64),
-    /// A duration within bounds.
+    /// A duration in an inclusive range.
     Time(Duration, Duration),
-    /// A list of texts; written as one text it is split at blanks.
+    /// A list of strings; a single string is split on whitespace.
     List,
 }
 
-/// What writing a key does.
+/// The support level of a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// It is obeyed.
+    /// Takes effect.
     Live,
-    /// v2.2.5 obeys it; this version understands it and does not serve it yet; reported.
+    /// Works in v2.2.5; here it is parsed and produces a warning.
     Later,
-    /// v2.2.5 reads it and does nothing with it; so do we, without a word.
+    /// Silently ignored, as in v2.2.5.
     Dead,
-    /// It tunes a part of v2.2.5 that this server does not have; reported.
+    /// Tunes a v2.2.5 component that Jindou does not have; produces a warning.
     Engine,
-    /// Published documents name it, v2.2.5 does not know it; reported.
+    /// Appears in WuKongIM's documentation but not in v2.2.5; produces a warning.
     Elsewhere,
 }
 
 impl Key {
-    /// The environment variable that sets it: `WK_`, dots as `_`, upper case, humps not split.
+    /// The environment variable: `WK_` plus the upper-case name with `_` for dots. Camel case is
+    /// not split.
     pub(super) fn variable(&self) -> String {
         variable(self.name)
     }
 
-    /// Whether somebody may want to know what is in force.
+    /// Whether the setting is parsed and shown by `jindou config`.
     pub(super) fn is_read(&self) -> bool {
         matches!(self.effect, Effect::Live | Effect::Later)
     }
@@ -94,7 +96,7 @@ impl Key {
         self
     }
 
-    /// The bounds in words, if the kind has any.
+    /// Describes the allowed values, if restricted.
     pub(super) fn bounds(&self) -> Option<String> {
         use super::value::{duration_text, size_text};
         match self.kind {
@@ -188,17 +190,17 @@ const MIB: i64 = 1 << 20;
 const GIB: i64 = 1 << 30;
 const ANY: i64 = i64::MAX;
 
-/// Names below these prefixes are dead in v2.2.5, whatever follows.
+/// Keys with these prefixes are ignored, as in v2.2.5.
 pub(super) const DEAD_PREFIXES: &[&str] =
     &["goPool.", "deliver.", "reactor.", "coreReactor.", "streamCache.", "poller."];
 
-/// Names below these prefixes are documented in places and unknown to v2.2.5.
+/// Keys with these prefixes appear in WuKongIM's documentation but not in v2.2.5.
 pub(super) const ELSEWHERE_PREFIXES: &[&str] = &["monitor."];
 
 macro_rules! keys {
     ($($name:ident = $key:expr;)*) => {
         $(pub(super) static $name: Key = $key;)*
-        /// All keys, in the order of the example file; keys of one group stand together.
+        /// All keys, in the order of the example file. Each section is contiguous.
         pub(super) static ALL: &[&Key] = &[$(&$name),*];
     };
 }
@@ -408,7 +410,7 @@ keys! {
     USER_QUEUE = dead("userMsgQueueMaxSize");
 }
 
-/// The key of that name, in any case.
+/// Looks up a key, ignoring case.
 pub(super) fn find(name: &str) -> Option<&'static Key> {
     ALL.iter().copied().find(|key| key.name.eq_ignore_ascii_case(name))
 }

@@ -1,6 +1,6 @@
-//! The bounds of everything that can fill up, and how the node spreads over the machine (docs/settings.md#limits).
+//! Resource limits, threading and storage settings (docs/settings.md#limits).
 //!
-//! Units and bounds stand beside each key in the example configuration; defaults suit 2 cores and 4 GB.
+//! The example configuration lists units and ranges. Defaults suit 2 cores and 4 GB.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const MIB: usize = 1 << 20;
 /// With this budget, a shard's queues still hold the largest command (8 MiB) and link frame (16 MiB).
 const SHARD_BUDGET_MIN: usize = 256 * MIB;
 
-/// What may grow how far. Every field is the bound of one queue, cache, buffer or input.
+/// Limits on queues, caches, buffers and inputs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Each shard's part of the memory budget for queues.
@@ -29,23 +29,25 @@ pub struct Limits {
     pub http_body_max: usize,
     /// Client connections of the node.
     pub connection_max: usize,
-    /// Client connections of one address; `None`: no bound, because a gateway hides addresses.
+    /// Client connections per IP address; `None`: unlimited, since a reverse proxy may hide
+    /// addresses.
     pub connection_per_ip_max: Option<usize>,
-    /// Connections of one uid on this node.
+    /// Connections per uid.
     pub connection_per_user_max: usize,
     /// From accept to the first bytes of CONNECT.
     pub connect_deadline: Duration,
-    /// From CONNECT to CONNACK, which then says "try again".
+    /// From CONNECT to CONNACK; a timeout returns a retryable error.
     pub auth_deadline: Duration,
-    /// SENDs per second of one connection; `None`: no bound.
+    /// SENDs per second per connection; `None`: unlimited.
     pub send_rate_max: Option<u32>,
-    /// SENDs per second of one user on this node; 0: no bound.
+    /// SENDs per second per user on this node; 0: unlimited.
     pub send_rate_per_user_max: u32,
-    /// The same of one address.
+    /// SENDs per second per IP address on this node; 0: unlimited.
     pub send_rate_per_ip_max: u32,
-    /// SENDs per second of clients to one channel; 0: no bound.
+    /// Client SENDs per second per channel; 0: unlimited.
     pub send_rate_per_channel_max: u32,
-    /// Bytes of one slot's messages that wait for the log; above it SENDACK says "try again".
+    /// Bytes per slot of messages waiting for the Raft log; above it SENDs fail with a retryable
+    /// error.
     pub accumulator_max: usize,
     /// Bytes of rows that wait for the state store; above it nothing is proposed.
     pub state_queue_max: usize,
@@ -53,11 +55,11 @@ pub struct Limits {
     pub cache_max: usize,
     /// Bytes of one uid.
     pub uid_max: usize,
-    /// Bytes of one channel id as a client writes it.
+    /// Bytes of one channel ID as sent by a client.
     pub channel_id_max: usize,
     /// Uids in one HTTP request.
     pub members_per_request_max: usize,
-    /// How long a stop may take before what is open is cut off: a second more is within docker's 10 s.
+    /// Graceful shutdown timeout. The default plus one second fits within Docker's 10 s.
     pub drain_time_max: Duration,
 }
 
@@ -115,13 +117,13 @@ fn size_or(reader: &mut Reader<'_>, key: &'static Key, derived: usize) -> usize 
     }
 }
 
-/// The window in which a repeated (sender, client_msg_no) gets the first message's answer (G4). Apply
-/// is a function of it, so it must be equal on all nodes.
+/// The window in which a repeated (sender, client_msg_no) gets the original response (G4). Apply
+/// depends on it, so it must be identical on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dedupe {
-    /// Messages remembered per slot.
+    /// Messages retained per slot.
     pub count_max: usize,
-    /// Age up to which they are remembered.
+    /// Retention time.
     pub time_max: Duration,
 }
 
@@ -134,10 +136,10 @@ impl Dedupe {
     }
 }
 
-/// How the shards run.
+/// Shard thread settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Runtime {
-    /// How shards wait for sockets.
+    /// The network I/O driver.
     pub driver: Driver,
     /// Number of shards, at least 1; "one per core" is already resolved.
     pub shards: usize,
@@ -145,12 +147,12 @@ pub struct Runtime {
     pub pinning: Pinning,
 }
 
-/// How shards wait for sockets.
+/// The network I/O driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Driver {
     /// io_uring where a probe succeeds, else epoll.
     Auto,
-    /// io_uring, or the start fails.
+    /// io_uring; startup fails if it is unavailable.
     IoUring,
     Epoll,
 }
@@ -188,14 +190,14 @@ impl Runtime {
     }
 }
 
-/// When messages that wait together leave together.
+/// Log entry batching settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batching {
-    /// A slot's waiting messages become a log entry at this many bytes.
+    /// Size in bytes at which a Raft group's pending messages become a log entry.
     pub size_max: usize,
 }
 
-/// How the databases run.
+/// Storage settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Storage {
     /// Bytes of the state store's blocks kept in memory.

@@ -1,4 +1,4 @@
-//! Where this node listens, and what it tells clients about that.
+//! Listener addresses and the addresses advertised to clients.
 
 use std::fmt;
 use std::io;
@@ -13,9 +13,9 @@ use super::machine::Machine;
 use super::reader::Reader;
 use super::warning::ConfigWarning;
 
-/// A listener's address. Read from `HOST:PORT`, `:PORT`, `[IPV6]:PORT`, each with an optional
-/// `tcp://`, `ws://`, `wss://`, `http://` in front. An empty host is every address, IPv4 and IPv6;
-/// port 0 lets the system choose.
+/// A listener address: `HOST:PORT`, `:PORT` or `[IPV6]:PORT`, with an optional `tcp://`, `ws://`,
+/// `wss://` or `http://` prefix. An empty host binds all IPv4 and IPv6 addresses; port 0 picks a
+/// free port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenAddr {
     /// A name or an address without brackets; empty: every address.
@@ -24,11 +24,11 @@ pub struct ListenAddr {
 }
 
 impl ListenAddr {
-    /// What the host stands for, one each, IPv4 first. Where that is everything, `[::]` takes both
-    /// families, and `0.0.0.0` is for machines without IPv6.
+    /// Resolves the host to distinct addresses, IPv4 first. The wildcard gives dual-stack `[::]`,
+    /// then `0.0.0.0` as a fallback for machines without IPv6.
     ///
     /// # Errors
-    /// The host is a name that does not resolve.
+    /// The host name does not resolve.
     pub fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
         if self.host.is_empty() {
             let both = (Ipv6Addr::UNSPECIFIED, self.port).into();
@@ -44,7 +44,7 @@ impl ListenAddr {
         Ok(all)
     }
 
-    /// Whether it stands for every address of the machine.
+    /// Whether it binds every local address.
     #[must_use]
     pub fn is_everywhere(&self) -> bool {
         self.host.is_empty()
@@ -85,7 +85,7 @@ impl FromStr for ListenAddr {
     }
 }
 
-/// The listeners of this node. `None`: switched off.
+/// The listeners of this node; `None`: disabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listen {
     /// Clients over TCP.
@@ -94,15 +94,15 @@ pub struct Listen {
     pub ws: ListenAddr,
     /// Clients over WebSocket with TLS.
     pub wss: Option<ListenAddr>,
-    /// What encrypts the other two.
+    /// TLS termination for `tcp` and `ws`.
     pub tls: Tls,
-    /// What clients are shown where this node speaks TLS.
+    /// The server certificate for client TLS.
     pub certificate: Option<Certificate>,
     /// The HTTP API.
     pub http: ListenAddr,
     /// The manager pages and `/metrics`.
     pub manager: Option<ListenAddr>,
-    /// `/metrics` alone.
+    /// The dedicated `/metrics` listener.
     pub metrics: Option<ListenAddr>,
     /// The chat demo.
     pub demo: Option<ListenAddr>,
@@ -110,14 +110,14 @@ pub struct Listen {
     pub cluster: ListenAddr,
 }
 
-/// What encrypts what clients send to `addr` and `wsAddr`.
+/// Where TLS terminates for `addr` and `wsAddr`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tls {
     /// This node.
     Own,
-    /// A gateway in front.
+    /// A reverse proxy.
     Gateway,
-    /// Nothing.
+    /// No TLS.
     None,
 }
 
@@ -141,7 +141,7 @@ impl Listen {
         let is_wanted = wss.is_some() || tls == Tls::Own;
         let certificate = match (reader.path(&keys::WSS_CERT), reader.path(&keys::WSS_KEY)) {
             (Some(cert), Some(key)) if is_wanted => Some(Certificate { cert, key }),
-            // What a closed node lacks is told at once.
+            // Reported later, together with the other requirements of `profile: closed`.
             (None, None) if wss.is_none() && reader.is_closed => None,
             _ if is_wanted => return Err(ConfigError::HalfKeyPair),
             (None, None) => None,
@@ -169,7 +169,7 @@ impl Listen {
     }
 }
 
-/// The address of a listener that is off unless it has one.
+/// Reads the address of a listener that is disabled by default.
 fn optional_addr(
     reader: &mut Reader<'_>,
     key: &'static Key,
@@ -177,14 +177,13 @@ fn optional_addr(
     reader.text_if_any(key).map(|_| listen_addr(reader, key)).transpose()
 }
 
-/// An address that cannot be understood stops the start: a node that listens elsewhere than it was
-/// told would be worse.
+/// An invalid address is fatal: listening on a fallback address would be worse.
 fn listen_addr(reader: &mut Reader<'_>, key: &'static Key) -> Result<ListenAddr, ConfigError> {
     let text = reader.text(key);
     text.parse().map_err(|why| ConfigError::Address { key: key.name, value: text, why })
 }
 
-/// What `/route` and `/varz` tell (docs/settings.md#addresses). Any of them may be empty.
+/// The addresses advertised by `/route` and `/varz` (docs/settings.md#addresses). Any may be empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     /// `tcp_addr`: host and port without scheme.
@@ -213,7 +212,7 @@ impl Route {
             let Some(ListenAddr { host, port }) = listener else {
                 return String::new();
             };
-            // A listener on one address is nowhere else.
+            // A listener bound to one address is reachable only there.
             let is_bound = !is_written && !is_any(host);
             let host = if is_bound { host } else { &ip };
             let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
@@ -248,12 +247,12 @@ impl Route {
     }
 }
 
-/// Whether a listener's host stands for all addresses of the machine.
+/// Whether a listener's host is a wildcard address.
 fn is_any(host: &str) -> bool {
     host.is_empty() || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
 
-/// `external.ip`, or what stands for it in a file.
+/// `external.ip`, or the address in `external_ip.txt`.
 fn written_ip(reader: &mut Reader<'_>, machine: &Machine) -> Option<String> {
     let written = reader.given(&keys::EXTERNAL_IP, Form::Host);
     let auto = reader.flag(&keys::EXTERNAL_AUTO);

@@ -1,9 +1,9 @@
-//! What the configuration needs to know about the machine, read once so that the rest is a function of it.
+//! Machine properties, read once so that resolving the configuration needs no I/O.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-/// The facts of one machine and process.
+/// Properties of the machine and process.
 #[derive(Clone, Debug, Default)]
 pub struct Machine {
     /// `$HOME`.
@@ -21,7 +21,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// This machine.
+    /// Detects the properties of this machine.
     pub fn read() -> Machine {
         Machine {
             home: std::env::var_os("HOME").filter(|home| !home.is_empty()).map(PathBuf::from),
@@ -36,8 +36,8 @@ impl Machine {
         }
     }
 
-    /// The first private address, leaving out interfaces of containers (docs/settings.md#addresses); without
-    /// one the first of any kind, as rented machines have it.
+    /// The first private address, excluding container interfaces (docs/settings.md#addresses).
+    /// Falls back to the first public one, as on many hosted servers.
     pub(super) fn own_ipv4(&self) -> Option<Ipv4Addr> {
         let is_own = |name: &str| !name.starts_with("docker") && !name.starts_with("w-");
         let own = || self.addresses.iter().filter(|(name, _)| is_own(name)).map(|(_, ip)| *ip);

@@ -1,10 +1,10 @@
-//! The node's settings, in two stages: what was written ([`Written`]: file, then environment), and what
-//! it means ([`Config`]: validated, derived, immutable).
+//! Node configuration, loaded in two stages: the raw values ([`RawConfig`]: file, then environment)
+//! and the validated, immutable [`Config`].
 //!
-//! Rules and keys are v2.2.5's (docs/settings.md#reading), so its files and `WK_*` variables work unchanged.
-//! What cannot be used is never dropped in silence: it comes back as a [`ConfigWarning`] to be logged. Only
-//! what would make the node be another one than it was told to be is an error: its addresses, its
-//! number, its peers, its manager users.
+//! Keys and parsing rules follow v2.2.5 (docs/settings.md#reading), so its files and `WK_*`
+//! variables work unchanged. Invalid values are never ignored silently: each produces a
+//! [`ConfigWarning`]. They are fatal only where a fallback would change the node's identity or
+//! security: addresses, node ID, peers, manager users and security settings.
 //!
 //! ```no_run
 //! let sources = jindou::config::Sources { file: Some("wk.yaml".into()), ..Default::default() };
@@ -60,7 +60,7 @@ use jindou_core::id::fnv1a_64;
 
 use reader::{InForce, Reader};
 
-/// Why the node does not start.
+/// A configuration error that prevents startup.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
@@ -68,19 +68,19 @@ pub enum ConfigError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// There is a directory of that name.
+    /// The path is a directory.
     #[error(
         "configuration file {} is a directory: docker makes one where the file to be mounted does not exist",
         path.display()
     )]
     Directory {
-        /// Where the file should be.
+        /// The configured path.
         path: PathBuf,
     },
-    /// The file's name ends in nothing we know.
+    /// The file extension is not supported.
     #[error("configuration file {}: the name must end in .yaml, .yml, .json or .toml", path.display())]
     Format {
         /// The file.
@@ -91,21 +91,21 @@ pub enum ConfigError {
     Syntax {
         /// The file.
         path: PathBuf,
-        /// Where and why.
+        /// The position and cause.
         reason: String,
     },
-    /// There is no home directory to put data below.
+    /// There is no home directory for the default `rootDir`.
     #[error(
         "HOME is not set: set rootDir (WK_ROOTDIR) to the folder that shall hold this node's data"
     )]
     Home,
-    /// A listener's address.
+    /// An invalid listener address.
     #[error("{key} = {value:?}: {why}")]
     Address {
         key: &'static str,
-        /// What was written.
+        /// The configured value.
         value: String,
-        /// What is wrong with it.
+        /// Why it is invalid.
         why: &'static str,
     },
     /// `wssAddr` or `clientTls: own` without both files.
@@ -113,131 +113,132 @@ pub enum ConfigError {
         "wssAddr is set, or clientTls is own: wssConfig.certFile and wssConfig.keyFile must both be set, too"
     )]
     HalfKeyPair,
-    /// What a node lacks that is to be closed.
+    /// Requirements of `profile: closed` are not met.
     #[error("profile: closed does not start without {}", .missing.join("; and not without "))]
     Closed {
-        /// Each with the settings that give it.
+        /// Each requirement, with the settings that satisfy it.
         missing: Vec<&'static str>,
     },
-    /// Some of the files of `cluster.tls`.
+    /// Only some of the `cluster.tls` files are set.
     #[error("cluster.tls: certFile, keyFile and caFile must all be set, or none; {missing} is not")]
     HalfClusterTls {
         /// A key without a value.
         missing: &'static str,
     },
-    /// A setting that keeps somebody out, and cannot be understood.
+    /// A security setting has an invalid value.
     #[error("{key} = {written:?} cannot be used ({why}), and the node does not start without it")]
     Guard {
         key: &'static str,
-        /// What was written, masked for secrets.
+        /// The configured value, redacted if secret.
         written: String,
-        /// What is wrong with it.
+        /// Why it is invalid.
         why: String,
     },
-    /// The same under a name that is no setting's.
+    /// An unknown name resembles a security setting.
     #[error(
         "{written} is no setting, did you mean {meant}? That keeps somebody out, and the node does not start while it \
          is misspelt"
     )]
     Misspelt {
-        /// The name as written, and where.
+        /// The unknown name and its source.
         written: String,
-        /// The name that sets it there.
+        /// The correct spelling for that source.
         meant: String,
     },
-    /// The node's own number.
+    /// An invalid node ID.
     #[error(
         "cluster.nodeId = {written:?}: must be a number from 1 to 1023, different on every node"
     )]
     NodeId {
-        /// What was written.
+        /// The configured value.
         written: String,
     },
-    /// The node's role.
+    /// An invalid role.
     #[error("cluster.role = {written:?}: must be replica or proxy")]
     Role {
-        /// What was written.
+        /// The configured value.
         written: String,
     },
-    /// A node in `cluster.initNodes` or `cluster.seed`.
+    /// An invalid item in `cluster.initNodes` or `cluster.seed`.
     #[error("{key}: {item:?}: {why}")]
     Nodes {
         key: &'static str,
         item: String,
-        /// What is wrong with it.
+        /// Why it is invalid.
         why: &'static str,
     },
-    /// A manager user; the item itself is not repeated, it holds a password.
+    /// An invalid manager user. The item is omitted because it contains a password.
     #[error("auth.users: item {place}: {why}")]
     Users {
-        /// Which item, from 1.
+        /// The item's position, starting at 1.
         place: usize,
-        /// What is wrong with it.
+        /// Why it is invalid.
         why: String,
     },
 }
 
-/// Where settings are to be read from, as the command line says.
+/// The configuration sources given on the command line.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     /// `--config`.
     pub file: Option<PathBuf>,
-    /// `--ignoreMissingConfig`: a file that is not there is left out.
+    /// `--ignoreMissingConfig`: a missing file is not an error.
     pub ignore_missing: bool,
-    /// `--mode`: replaces the default of `mode`, and nothing else.
+    /// `--mode`: overrides only the default of `mode`.
     pub mode: Option<String>,
 }
 
-/// What the settings mean. Plain values, fixed for the life of the process.
+/// The validated configuration, immutable for the life of the process.
 #[derive(Debug)]
 pub struct Config {
     pub mode: Mode,
     /// `profile: closed`.
     pub is_closed: bool,
-    /// Folder of everything this node keeps.
+    /// Base directory for all files of this node.
     pub root_dir: PathBuf,
-    /// Folder of the databases.
+    /// Directory of the databases.
     pub data_dir: PathBuf,
     pub listen: Listen,
-    /// What clients are told about them.
+    /// Addresses advertised to clients.
     pub route: Route,
-    /// Who may connect, and how clients speak.
+    /// Authentication and client protocol settings.
     pub admission: Admission,
-    /// Users of the manager pages; `guest` with the right to read, unless configured or closed.
+    /// Manager users. The default is a read-only `guest`, except with `profile: closed`.
     pub manager_users: Vec<ManagerUser>,
-    /// Their log-ins.
+    /// Manager login tokens.
     pub jwt: Jwt,
-    /// Who may read `/metrics`.
+    /// Access control for `/metrics`.
     pub metrics: Metrics,
-    /// This node among the others.
+    /// Node identity and cluster membership.
     pub cluster: Cluster,
     /// Threads and driver.
     pub runtime: Runtime,
-    /// Bounds.
+    /// Resource and rate limits.
     pub limits: Limits,
-    /// The window for repeated sends.
+    /// The deduplication window.
     pub dedupe: Dedupe,
-    /// When things leave together.
+    /// Log entry batching.
     pub batching: Batching,
-    /// How the databases run.
+    /// Storage tuning.
     pub storage: Storage,
     /// Channels, conversations, redelivery.
     pub messaging: Messaging,
-    /// What leaves the node.
+    /// Webhooks, the datasource and other external services.
     pub outside: Outside,
-    /// Who judges what clients send.
+    /// Message moderation hooks.
     pub hooks: Hooks,
-    /// Programs beside the server.
+    /// Plugin host settings.
     pub plugins: Plugins,
-    /// What is logged.
+    /// Log level, format and directory.
     pub logging: Logging,
-    /// What the operator must be told; log each as a warning.
+    /// Warnings to log at startup.
     pub warnings: Vec<ConfigWarning>,
     in_force: BTreeMap<&'static str, InForce>,
 }
 
 impl ConfigError {
-    /// What to tell if there is no file. One that is there may hold what keeps somebody out.
+    /// The warning for a missing file. An existing file is never skipped: it may contain security
+    /// settings.
     fn missing_file(&self) -> Option<ConfigWarning> {
         if let Self::Read { path, source } = self
             && source.kind() == io::ErrorKind::NotFound
@@ -248,7 +249,7 @@ impl ConfigError {
     }
 }
 
-/// Reads the sources and this process's environment and machine.
+/// Loads the configuration from the sources, the environment and the machine's properties.
 ///
 /// # Errors
 /// [`ConfigError`]: the node must not start.
@@ -277,7 +278,7 @@ pub fn load(sources: &Sources) -> Result<Config, ConfigError> {
 }
 
 impl Config {
-    /// What the written settings mean on that machine. A function of its arguments.
+    /// Validates the raw values and derives defaults for the machine. Performs no I/O.
     ///
     /// # Errors
     /// [`ConfigError`]: the node must not start.
@@ -348,8 +349,7 @@ impl Config {
         Ok(Config { warnings: reader.warnings, in_force: reader.in_force, ..config })
     }
 
-    /// A number over the settings that all nodes of a cluster must agree on, compared when a node
-    /// joins.
+    /// A hash of the settings that must match on all nodes, compared when a node joins.
     pub fn fingerprint(&self) -> u64 {
         let text = format!(
             "slots {} uid {} channel {}",
@@ -358,8 +358,8 @@ impl Config {
         fnv1a_64(text.as_bytes())
     }
 
-    /// Every setting in force as YAML; where a value is not the default, its origin stands beside it.
-    /// Secrets are masked.
+    /// Renders the effective settings as YAML, with the source of each non-default value. Secrets
+    /// are redacted.
     pub fn show(&self) -> String {
         show::in_force(&self.in_force)
     }

@@ -1,5 +1,5 @@
-//! Settings of single parts: logging, clients' admission, log-ins of the manager, redelivery,
-//! conversations, and what leaves the node (webhook, data source, agent, plugins, Prometheus).
+//! Settings for logging, client admission, manager logins, redelivery, conversations and
+//! integrations (webhooks, datasource, agents, Prometheus).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,8 +15,8 @@ use super::listen::Listen;
 use super::reader::Reader;
 use super::secret::Secret;
 
-/// The run mode (docs/settings.md#mode): it decides the default log level, and `release` shuts the
-/// pages below `/docs`.
+/// The run mode (docs/settings.md#mode). It selects the default log level, and `release` disables
+/// `/docs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// Log level debug.
@@ -40,18 +40,18 @@ impl Mode {
     }
 }
 
-/// What is logged, and how.
+/// Logging settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Logging {
     /// Least severe level that is written.
     pub level: Level,
-    /// Shape of a line.
+    /// Line format on stdout.
     pub format: LogFormat,
-    /// Whether lines name file and line of the code.
+    /// Whether to include the source file and line number.
     pub line_numbers: bool,
-    /// Whether the steps of each message are written.
+    /// Whether to log each processing step of a message.
     pub trace: bool,
-    /// Folder of log files.
+    /// Log directory.
     pub dir: PathBuf,
 }
 
@@ -60,22 +60,22 @@ pub struct Logging {
 pub enum Level {
     /// Everything but per-message detail.
     Debug,
-    /// What happens.
+    /// Normal events.
     Info,
-    /// What should not happen.
+    /// Unexpected conditions.
     Warn,
-    /// What failed.
+    /// Failures.
     Error,
 }
 
-/// Shape of a log line.
+/// The format of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
     /// Text on a terminal, else JSON.
     Auto,
     /// One JSON object, as v2.2.5 writes it.
     Json,
-    /// For human eyes.
+    /// Human-readable text.
     Text,
 }
 
@@ -104,38 +104,39 @@ impl Logging {
     }
 }
 
-/// Who may connect, and how clients speak.
+/// Authentication and client protocol settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Admission {
     /// CONNECT must carry the stored token. `stress` does not change it.
     pub token_auth: bool,
-    /// It may carry a JWT instead.
+    /// JWTs accepted in place of the stored token.
     pub client_jwt: Option<ClientJwt>,
-    /// Uid of the super user.
+    /// Uid of the superuser.
     pub manager_uid: String,
-    /// Wanted in the header `token` of API requests and from the super user. `None`: the API is open, or one is drawn.
+    /// Required in the `token` header of API requests and from the superuser. `None`: the API is
+    /// unauthenticated, or a token is generated.
     pub manager_token: Option<Secret>,
-    /// The cluster draws one and keeps it.
+    /// Whether the cluster generates and stores the manager token.
     pub draws_manager_token: bool,
-    /// Origins whose pages may call the HTTP ports; `*`: all.
+    /// Allowed CORS origins; `*`: all.
     pub origins: Vec<String>,
-    /// Uids that end so need no token; `None`: all need one.
+    /// Uids with this suffix need no token; `None`: no exemption.
     pub visitors_suffix: Option<String>,
     /// Payloads are encrypted on binary connections.
     pub encryption: bool,
-    /// JSON-RPC is spoken on the client ports.
+    /// JSON-RPC is enabled on the client ports.
     pub json_rpc: bool,
-    /// Person channels look at the receiver's allow list.
+    /// Person channels enforce the recipient's allow list.
     pub person_allow_list: bool,
-    /// `/message/sync` works; otherwise it answers empty successes.
+    /// `/message/sync` is enabled; otherwise it returns an empty success response.
     pub cmd_message_sync: bool,
-    /// A session that sends nothing for so long is closed.
+    /// Session idle timeout.
     pub idle_time: Duration,
-    /// Networks whose PROXY header, X-Forwarded-For and X-Real-IP are believed.
+    /// Networks trusted to send a PROXY header, X-Forwarded-For or X-Real-IP.
     pub trusted_proxies: Networks,
     /// `/stress/*` is served.
     pub stress: bool,
-    /// Testers that those routes may call, without a slash at the end.
+    /// Load tester URLs that those routes may call, without a trailing slash.
     pub testers: Vec<String>,
     /// Profiling routes are served.
     pub profiling: bool,
@@ -167,7 +168,7 @@ impl Admission {
     }
 }
 
-/// Who says which tokens are good wants them looked at.
+/// Configuring JWT keys enables token authentication by default.
 fn token_auth(reader: &mut Reader<'_>, has_keys: bool) -> bool {
     let key = &keys::TOKEN_AUTH_ON;
     if has_keys && reader.raw(key).is_none() {
@@ -177,7 +178,7 @@ fn token_auth(reader: &mut Reader<'_>, has_keys: bool) -> bool {
     reader.flag(key)
 }
 
-/// As browsers write them: without a path, in lower case.
+/// Normalizes origins as browsers send them: lower case, without a path.
 fn origins(reader: &mut Reader<'_>) -> Vec<String> {
     let key = &keys::CORS_ORIGINS;
     let written = reader.list(key);
@@ -195,7 +196,7 @@ fn origins(reader: &mut Reader<'_>) -> Vec<String> {
     origins
 }
 
-/// What else stands in an address than its host and port would be called, too.
+/// Allows only scheme, host and port: anything else would become part of each request.
 fn testers(reader: &mut Reader<'_>) -> Vec<String> {
     let key = &keys::STRESS_TESTERS;
     let written = reader.list(key);
@@ -213,7 +214,7 @@ fn testers(reader: &mut Reader<'_>) -> Vec<String> {
     testers
 }
 
-/// `None`: there are no visitors.
+/// Returns `None` if visitors are disabled.
 fn visitors_suffix(reader: &mut Reader<'_>) -> Option<String> {
     let suffix = reader.text_or_off(&keys::VISITORS_SUFFIX);
     suffix.filter(|_| reader.flag(&keys::VISITORS_ON))
@@ -232,12 +233,12 @@ fn trusted_proxies(reader: &mut Reader<'_>) -> Networks {
     items.into_iter().filter_map(block).collect()
 }
 
-/// Who may read `/metrics`.
+/// Access control for `/metrics`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Metrics {
-    /// Wanted as `Authorization: Bearer`.
+    /// Required as `Authorization: Bearer`.
     pub token: Option<Secret>,
-    /// Without one, the manager port shows them to log-ins only.
+    /// Whether the manager port requires a login when no token is set.
     is_closed: bool,
 }
 
@@ -247,20 +248,20 @@ impl Metrics {
         Metrics { token, is_closed: reader.is_closed }
     }
 
-    /// Whether everybody who reaches the manager port may read them there.
+    /// Whether the manager port serves metrics without authentication.
     pub fn is_open(&self, listen: &Listen) -> bool {
         self.token.is_none() && listen.metrics.is_none() && !self.is_closed
     }
 }
 
-/// Log-ins of manager users.
+/// Settings for manager login tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Jwt {
-    /// Signing key. `None`: a random one that the cluster makes once and keeps (G19).
+    /// Signing key. `None`: the cluster generates and stores one (G19).
     pub secret: Option<Secret>,
-    /// How long a log-in lasts.
+    /// Token lifetime.
     pub expire: Duration,
-    /// Issuer written into it.
+    /// The `iss` claim.
     pub issuer: String,
 }
 
@@ -277,17 +278,17 @@ impl Jwt {
 /// Channels, conversations and redelivery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Messaging {
-    /// Recent conversations of one user that a sync returns at most.
+    /// Maximum number of conversations returned by a sync.
     pub conversation_max: usize,
-    /// Answers of sends and EVENTs hold the message's id as a string, too.
+    /// Send responses and EVENTs also carry the message ID as a string.
     pub id_strings: bool,
     /// A sync returns conversations with the system account.
     pub system_conversations: bool,
-    /// A RECV without RECVACK is sent again after so long.
+    /// Delay before redelivering an unacknowledged RECV.
     pub retry_interval: Duration,
-    /// How often that is looked at.
+    /// Interval between checks for unacknowledged RECVs.
     pub retry_scan_interval: Duration,
-    /// How many times it is sent again.
+    /// Maximum number of redeliveries.
     pub retry_max: u32,
 }
 
@@ -304,40 +305,40 @@ impl Messaging {
     }
 }
 
-/// What this node calls or is told from outside. Empty addresses: off.
+/// Settings for external services. Each is disabled unless its address is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outside {
     /// URL that events are posted to.
     pub webhook_http: Option<String>,
-    /// `ip:port` of a gRPC receiver of events; wins over the URL.
+    /// `ip:port` of a gRPC webhook receiver; overrides the URL.
     pub webhook_grpc: Option<String>,
-    /// msg.notify events are collected for so long.
+    /// Batching interval for msg.notify events.
     pub webhook_interval: Duration,
     /// Messages in one msg.notify event.
     pub webhook_batch_max: usize,
-    /// Tries of one event that the receiver refuses.
+    /// Attempts for an event that the receiver rejects.
     pub webhook_retry_max: u32,
     /// Signs events over HTTP.
     pub webhook_secret: Option<Secret>,
-    /// Bytes of events that wait on disk.
+    /// Maximum bytes of undelivered events on disk.
     pub webhook_outbox_max: u64,
-    /// How long they wait.
+    /// Retention time for undelivered events.
     pub webhook_time_max: Duration,
-    /// Events wanted; empty: all.
+    /// Selected events; empty: all.
     pub webhook_focus: Vec<String>,
-    /// Offline events say how many messages each recipient has not read.
+    /// Offline events include each recipient's unread count.
     pub webhook_unread: bool,
-    /// Offline events gzip their uid list above so many uids; `None`: never.
+    /// Offline events gzip their uid list above this many uids; `None`: never.
     pub webhook_compress_above: Option<usize>,
-    /// PEM file of authorities that the back ends' certificates may come from, beside the system's.
+    /// PEM file of CA certificates trusted in addition to the system's.
     pub ca_file: Option<PathBuf>,
-    /// URL of a back end that knows the system accounts.
+    /// URL of a backend that lists system accounts.
     pub datasource: Option<String>,
     /// URL that messages of agent channels are posted to.
     pub agent_webhook: Option<String>,
-    /// Messages in one such post.
+    /// Maximum messages per agent webhook request.
     pub agent_batch_max: usize,
-    /// Base URL of the Prometheus that the manager's charts ask.
+    /// Prometheus base URL for the manager's charts.
     pub prometheus: Option<String>,
     /// A log shipper's URL, only shown by `/varz/setting`.
     pub loki: Option<String>,

@@ -7,18 +7,18 @@ use std::{
 
 use super::{keys, reader::Reader};
 
-/// What the host of plugins goes by.
+/// Plugin host settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plugins {
-    /// All of them together have so long to judge a message.
+    /// Total time for all plugins to moderate a message.
     pub timeout: Duration,
-    /// Their socket, if one is named.
+    /// The configured socket path.
     pub socket: Option<PathBuf>,
-    /// Where they look for it otherwise; `None`: there is no home directory.
+    /// The socket path that plugins use by default; `None` without a home directory.
     pub default_socket: Option<PathBuf>,
     /// Addresses to fetch plugins from.
     pub install: Vec<String>,
-    /// Managers may bring others.
+    /// Whether manager users may upload plugins.
     pub upload_on: bool,
 }
 

@@ -1,5 +1,5 @@
-//! From written to typed, one key at a time: defaults, "zero means unset", bounds. What a value came
-//! to is kept beside where it came from, for `jindou config`.
+//! Converts raw values to typed ones, applying defaults, ranges and the rule that zero means unset.
+//! Records each effective value and its source for `jindou config`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,33 +14,33 @@ use super::value;
 use super::warning::{ConfigWarning, Origin};
 use super::written::{Entry, Written, items, shown, wants_scalar};
 
-/// A value in force, as text, and where it came from.
+/// An effective value and its source.
 #[derive(Clone, Debug)]
 pub(super) struct InForce {
-    /// One text, or the items of a list.
+    /// A string or the items of a list.
     pub(super) value: Shown,
     pub(super) origin: Origin,
 }
 
-/// How a value in force is shown.
+/// An effective value, formatted for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Shown {
     One(String),
     Many(Vec<String>),
 }
 
-/// Why a zero is not taken.
+/// The reason reported for a zero value.
 const ZERO: &str = "0 stands for unset";
 
-/// Reads typed values out of [`Written`].
+/// Reads typed values from a [`RawConfig`].
 #[derive(Debug)]
 pub(super) struct Reader<'a> {
     written: &'a Written,
     pub(super) warnings: Vec<ConfigWarning>,
     pub(super) in_force: BTreeMap<&'static str, InForce>,
-    /// The first value of a guard that cannot be used.
+    /// The first invalid security setting.
     pub(super) fatal: Option<ConfigError>,
-    /// `profile: closed`: keys have other defaults.
+    /// Whether the defaults of `profile: closed` apply.
     pub(super) is_closed: bool,
     home: Option<&'a Path>,
 }
@@ -51,7 +51,7 @@ impl<'a> Reader<'a> {
         Reader { written, warnings, in_force: BTreeMap::new(), fatal: None, is_closed: false, home }
     }
 
-    /// What applies when nothing is written, and who says so.
+    /// The key's default and its source.
     fn default_of(&self, key: &Key) -> (&'static str, Origin) {
         match key.closed.filter(|_| self.is_closed) {
             Some(default) => (default, Origin::Profile),
@@ -59,17 +59,18 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Text; empty counts as unset.
+    /// Reads a string; empty means unset.
     pub(super) fn text(&mut self, key: &'static Key) -> String {
         self.pick(key, |text, _| Ok((!text.is_empty()).then(|| text.to_owned())), str::to_owned)
     }
 
-    /// Text, `None` when unset and without a default.
+    /// Reads a string; `None` if it is unset and has no default.
     pub(super) fn text_if_any(&mut self, key: &'static Key) -> Option<String> {
         Some(self.text(key)).filter(|text| !text.is_empty())
     }
 
-    /// Text that an empty one in the file switches off. An empty variable counts as not set.
+    /// Reads a string that an empty value in the file disables. An empty environment variable
+    /// counts as unset.
     pub(super) fn text_or_off(&mut self, key: &'static Key) -> Option<String> {
         if let Some(Entry { raw: Raw::Scalar { text, .. }, origin }) = self.written.entry(key)
             && text.trim().is_empty()
@@ -80,12 +81,12 @@ impl<'a> Reader<'a> {
         self.text_if_any(key)
     }
 
-    /// A path; `~/` is the home directory there, as in a shell.
+    /// Reads a path, expanding `~/` to the home directory.
     pub(super) fn path(&mut self, key: &'static Key) -> Option<PathBuf> {
         self.text_if_any(key).map(|text| in_home(&text, self.home))
     }
 
-    /// An address that is given to clients; `None` when unset, or when nobody can be reached there.
+    /// Reads an address advertised to clients; `None` if unset or unusable.
     pub(super) fn given(&mut self, key: &'static Key, form: Form) -> Option<String> {
         let text = self.text_if_any(key)?;
         match address::read(&text, form) {
@@ -100,8 +101,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// An address that the node calls. One at which nobody can be reached is told, and called: what
-    /// is meant for it waits.
+    /// Reads an address that the node connects to. An unusable one is kept, with a warning, so that
+    /// events for it stay queued.
     pub(super) fn called(&mut self, key: &'static Key, form: Form) -> Option<String> {
         let text = self.text_if_any(key)?;
         match address::read(&text, form) {
@@ -125,7 +126,7 @@ impl<'a> Reader<'a> {
         mended.text
     }
 
-    /// One of the words of a `Choice`, in lower case.
+    /// Reads the value of a `Choice`, in lower case.
     pub(super) fn choice(&mut self, key: &'static Key) -> String {
         self.pick(
             key,
@@ -143,7 +144,8 @@ impl<'a> Reader<'a> {
         )
     }
 
-    /// A boolean; only an absent one is unset. Text that is none is false, as in v2.2.5, and told.
+    /// Reads a boolean; only an absent value is unset. An invalid value is false, as in v2.2.5,
+    /// with a warning.
     pub(super) fn flag(&mut self, key: &'static Key) -> bool {
         let (default, by) = self.default_of(key);
         let default = value::boolean(default).unwrap_or(false);
@@ -164,12 +166,12 @@ impl<'a> Reader<'a> {
         value
     }
 
-    /// A whole number or a count of bytes within the key's bounds; zero counts as unset.
+    /// Reads an integer or size within the key's range; zero means unset.
     pub(super) fn number(&mut self, key: &'static Key) -> u64 {
         self.number_or_word(key, &[])
     }
 
-    /// As [`Reader::number`], where words stand for some numbers.
+    /// Like [`Reader::number`], but also accepts names for some values.
     pub(super) fn number_or_word(&mut self, key: &'static Key, words: &[(&str, i64)]) -> u64 {
         let word =
             |text: &str| words.iter().find(|(word, _)| word.eq_ignore_ascii_case(text.trim()));
@@ -201,17 +203,17 @@ impl<'a> Reader<'a> {
         )
     }
 
-    /// As [`Reader::number`], for values that count things in memory.
+    /// Like [`Reader::number`], as a `usize`.
     pub(super) fn count(&mut self, key: &'static Key) -> usize {
         usize::try_from(self.number(key)).unwrap_or(usize::MAX)
     }
 
-    /// As [`Reader::number`], for values whose bounds keep them within 32 bits.
+    /// Like [`Reader::number`], saturating to a `u32`.
     pub(super) fn small(&mut self, key: &'static Key) -> u32 {
         u32::try_from(self.number(key)).unwrap_or(u32::MAX)
     }
 
-    /// A duration within the key's bounds; zero counts as unset.
+    /// Reads a duration within the key's range; zero means unset.
     pub(super) fn time(&mut self, key: &'static Key) -> Duration {
         self.pick(
             key,
@@ -250,35 +252,35 @@ impl<'a> Reader<'a> {
                 }
             },
         };
-        // A list of secrets is shown by whoever can tell what in it is secret.
+        // Redact the whole list; a caller that knows its format may record a more precise value.
         let shown = if key.secret { vec!["***".to_owned()] } else { list.clone() };
         self.in_force.insert(key.name, InForce { value: Shown::Many(shown), origin });
         list
     }
 
-    /// Whether anything was written for the key, and what, for keys with rules of their own.
+    /// The raw value, for keys with custom parsing.
     pub(super) fn raw(&self, key: &Key) -> Option<&'a Entry> {
         self.written.entry(key)
     }
 
-    /// Replaces what is shown for a key by a derived value.
+    /// Records a derived value as the key's effective value.
     pub(super) fn derive(&mut self, key: &'static Key, text: String) {
         self.keep(key, text, Origin::Derived);
     }
 
-    /// Whether the value in force is the default.
+    /// Whether the effective value comes from a default.
     pub(super) fn is_default(&self, key: &Key) -> bool {
         let is_default =
             |in_force: &InForce| matches!(in_force.origin, Origin::Default | Origin::Profile);
         self.in_force.get(key.name).is_none_or(is_default)
     }
 
-    /// Whether what was written for the key is not its default.
+    /// Whether the configured value differs from the default.
     pub(super) fn differs(&self, key: &Key) -> bool {
         self.written.entry(key).is_some_and(|entry| !says_default(key, &entry.raw))
     }
 
-    /// Reads what no part of the node asks for: it is checked and shown like the rest.
+    /// Reads the keys that no component uses, so that they are still validated and shown.
     pub(super) fn read_rest(&mut self) {
         for key in keys::ALL.iter().filter(|key| key.is_read()) {
             if self.in_force.contains_key(key.name) {
@@ -295,7 +297,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Tells each key that was set to something and that this version does not serve.
+    /// Warns about each unimplemented key with a non-default value.
     pub(super) fn tell_not_served(&mut self) {
         for key in keys::ALL.iter().filter(|key| key.effect == Effect::Later) {
             if !self.is_default(key)
@@ -308,7 +310,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Tells where a folder is that was written without its whole path.
+    /// Warns about a relative directory and shows its absolute path.
     pub(super) fn tell_relative(&mut self, key: &Key, path: &Path, machine: &Machine) {
         if self.written.entry(key).is_none() || path.is_absolute() {
             return;
@@ -323,7 +325,7 @@ impl<'a> Reader<'a> {
         )));
     }
 
-    /// Notes what is in force for `key`; of a secret only that there is one.
+    /// Records the effective value of `key`, redacted if secret.
     pub(super) fn keep(&mut self, key: &'static Key, text: String, origin: Origin) {
         let text = if key.secret && !text.is_empty() { "***".to_owned() } else { text };
         self.in_force.insert(key.name, InForce { value: Shown::One(text), origin });
@@ -337,7 +339,7 @@ impl<'a> Reader<'a> {
         why: String,
         used: String,
     ) {
-        // Zero has always stood for the default.
+        // Zero selects the default, so it is not fatal.
         if key.guards && why != ZERO && self.fatal.is_none() {
             let written = shown(key, raw);
             self.fatal = Some(ConfigError::Guard { key: key.name, written, why: why.clone() });
@@ -351,7 +353,7 @@ impl<'a> Reader<'a> {
         });
     }
 
-    /// Parses what was written; unset and unusable fall back to the default.
+    /// Parses the configured value, falling back to the default if it is unset or invalid.
     fn pick<T>(
         &mut self,
         key: &'static Key,
@@ -384,7 +386,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The path that a text names; `~` and `$HOME` at its front are the home directory.
+/// Expands a leading `~` or `$HOME` to the home directory.
 pub(super) fn in_home(text: &str, home: Option<&Path>) -> PathBuf {
     let rest = ["~", "$HOME", "${HOME}"]
         .iter()
@@ -396,7 +398,7 @@ pub(super) fn in_home(text: &str, home: Option<&Path>) -> PathBuf {
     }
 }
 
-/// Whether what was written comes to the key's default.
+/// Whether the raw value equals the key's default.
 pub(super) fn says_default(key: &Key, raw: &Raw) -> bool {
     let default = key.default;
     let text = match raw {

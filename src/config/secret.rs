@@ -1,26 +1,25 @@
-//! Text that must not be shown.
+//! Secret values and URL redaction.
 
 use std::fmt;
 
 use jindou_core::secret::is_same;
 
-/// A token, key or password. `Debug` and `Display` show `***`; comparing takes the same time wherever
-/// the difference is.
+/// A token, key or password. `Debug` and `Display` print `***`, and comparison takes constant time.
 #[derive(Clone)]
 pub struct Secret(String);
 
 impl Secret {
-    /// Wraps the text.
+    /// Wraps a string.
     pub fn new(text: String) -> Secret {
         Secret(text)
     }
 
-    /// The text itself, for the one place that needs it.
+    /// Returns the plaintext.
     pub fn reveal(&self) -> &str {
         &self.0
     }
 
-    /// Whether `given` is this secret. Takes as long for a near miss as for a far one.
+    /// Compares `given` with this secret in constant time.
     pub fn is(&self, given: &str) -> bool {
         is_same(given.as_bytes(), self.0.as_bytes())
     }
@@ -46,7 +45,8 @@ impl fmt::Display for Secret {
     }
 }
 
-/// A text as it may be shown: of a URL neither user and password nor what its query says.
+/// Redacts the credentials, query values and fragment of a URL. Other strings are returned
+/// unchanged.
 pub fn without_secrets(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
     let (rest, fragment) = match rest.split_once('#') {

@@ -1,4 +1,4 @@
-//! Settings as YAML text: those in force, and the example file.
+//! Renders the effective settings and the example file as YAML.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -8,7 +8,7 @@ use super::reader::{InForce, Shown};
 use super::secret::without_secrets;
 use super::warning::Origin;
 
-/// Every key that is read, with its value in force.
+/// Renders every parsed key with its effective value.
 pub(super) fn in_force(values: &BTreeMap<&'static str, InForce>) -> String {
     let mut out = String::from("# Settings in force. A remark names where a value was written.\n");
     let mut groups = Groups::default();
@@ -37,8 +37,7 @@ pub(super) fn in_force(values: &BTreeMap<&'static str, InForce>) -> String {
     out
 }
 
-/// The example file: every key commented out with its default, bounds and meaning. A copy of it
-/// changes nothing until a line is uncommented.
+/// Renders the example file: every key commented out, with its default, range and description.
 pub fn example() -> String {
     let mut out = String::from(
         "# Settings of jindou, all with their defaults. Take the # off a line to change it.\n\
@@ -102,14 +101,14 @@ fn leaf(key: &Key) -> &str {
     key.name.rsplit_once('.').map_or(key.name, |(_, leaf)| leaf)
 }
 
-/// Writes the headings of nested groups as keys come by.
+/// Writes the headings of nested sections while iterating over keys.
 #[derive(Default)]
 struct Groups {
     open: Vec<String>,
 }
 
 impl Groups {
-    /// Opens the groups of `key` that are not open yet and gives the indentation of its line.
+    /// Opens any new sections of `key` and returns its indentation.
     fn enter(&mut self, out: &mut String, key: &Key) -> String {
         let mut path: Vec<&str> = key.name.split('.').collect();
         path.pop();
@@ -135,7 +134,7 @@ fn shown(value: &Shown) -> String {
     }
 }
 
-/// A YAML scalar: bare where that is unmistakable, else quoted.
+/// Formats a YAML scalar, quoted unless unambiguous.
 fn scalar(text: &str) -> String {
     let bare = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/' || c == '_')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./:".contains(c))
@@ -143,7 +142,7 @@ fn scalar(text: &str) -> String {
     if bare { text.to_owned() } else { quoted(text) }
 }
 
-/// JSON's double quotes are YAML's.
+/// A JSON string is a valid double-quoted YAML scalar.
 fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }

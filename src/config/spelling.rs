@@ -1,9 +1,9 @@
-//! Which setting is meant by a name that is none's.
+//! "Did you mean" suggestions for unknown setting names.
 
 use super::keys::{self, Key};
 
-/// The key of the most similar name, if one is near enough; else the only one that ends so: it was written into
-/// another group.
+/// Returns the closest key within the edit distance limit, or else the only key with the same last
+/// component (a key placed in the wrong section).
 pub(super) fn meant(name: &str) -> Option<&'static Key> {
     let name = name.to_lowercase();
     let read = || keys::ALL.iter().copied().filter(|key| key.is_read());
@@ -19,7 +19,7 @@ pub(super) fn meant(name: &str) -> Option<&'static Key> {
     alike.next().filter(|_| alike.next().is_none())
 }
 
-/// Edits (insert, remove, replace) between two words, by bytes.
+/// The Levenshtein distance in bytes.
 fn distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {
@@ -53,9 +53,9 @@ mod tests {
             ("httpBodyMax", Some("limits.httpBodyMax")),
             ("somethingElse", None),
             ("abcd", None),
-            // Many end so.
+            // Ambiguous: many keys have this suffix.
             ("server.addr", None),
-            // What Kubernetes sets beside a service called wk or wk-manager.
+            // Variables that Kubernetes injects for a service named wk or wk-manager.
             ("service.host", None),
             ("manager.port", None),
         ] {

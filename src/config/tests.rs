@@ -1,4 +1,4 @@
-//! What settings mean, end to end from file and environment text.
+//! End-to-end tests of configuration loading from file and environment.
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
@@ -422,7 +422,7 @@ fn a_closed_node_says_what_it_lacks() {
         (c.route.ws.as_str(), c.route.wss.as_str()),
         ("wss://10.1.2.3:5200", "wss://10.1.2.3:5200")
     );
-    // Who misspells it has no open node.
+    // A typo must not result in an open node.
     assert!(refused("profile: close", &[]).contains("profile"));
     assert!(refused("", &[("WK_PROFIL", "closed")]).contains("WK_PROFILE"));
     assert!(refused("corsOrigins: app.example.com", &[]).contains("https://app.example.com"));
@@ -472,12 +472,12 @@ fn only_a_file_that_is_not_there_may_be_left_out() {
     };
     let missing = load(&sources("none.yaml", true)).unwrap();
     assert!(missing.warnings[0].is_expected(), "{:?}", said(&missing));
-    // What docker makes of a mounted file that does not exist.
+    // Docker creates a directory when the file to mount does not exist.
     std::fs::create_dir(dir.path().join("wk.yaml")).unwrap();
     let directory = load(&sources("wk.yaml", true)).unwrap();
     assert!(said(&directory)[0].contains("is a directory"), "{:?}", said(&directory));
     assert!(!directory.warnings[0].is_expected());
-    // What they hold may keep somebody out: a node that went on would let all in.
+    // Invalid files may contain security settings, so ignoring them could leave the node open.
     std::fs::write(dir.path().join("broken.yaml"), "tokenAuthOn: true\ncluster:\n\tnodeId: 7")
         .unwrap();
     std::fs::write(dir.path().join("wk.conf"), "tokenAuthOn: true").unwrap();
@@ -500,7 +500,7 @@ fn a_longer_time_than_anybody_waits_is_told() {
     assert_eq!(said(&c), Vec::<String>::new(), "samples have v2.2.5's default");
 }
 
-/// The settings' page of the manual names each setting, with its default.
+/// The settings reference lists every setting with its default.
 #[test]
 fn the_manual_is_the_table_of_keys() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/settings.md");
@@ -532,7 +532,7 @@ fn the_manual_is_the_table_of_keys() {
     }
 }
 
-/// The example file in the repository, as it must be.
+/// The committed example file is up to date.
 #[test]
 fn the_example_file_is_the_table_of_keys() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/wk.yaml");

@@ -1,4 +1,4 @@
-//! Settings as people write them.
+//! Tests of common variations and mistakes in configuration input.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
@@ -25,7 +25,7 @@ fn a_guard_that_cannot_be_understood_stops_the_start_and_shows_no_secret() {
     assert!(refused("managerToken: [x]", &[]).contains("managerToken = \"***\""));
     assert!(refused("trustedProxies: 10.0.0.0/8 gateway", &[]).contains("gateway"));
     assert!(refused("limits: {connectionPerIpMax: many}", &[]).contains("connectionPerIpMax"));
-    // As before, zero is the default.
+    // Zero selects the default.
     assert_eq!(said(&config("limits: {connectionMax: 0}", &[])).len(), 1);
 }
 
@@ -51,11 +51,11 @@ fn a_misspelt_name_that_would_leave_a_door_open_stops_the_start() {
         assert!(error.contains(wanted) && !error.contains("hush"), "{error}");
     }
     for (file, variable) in [
-        // What is meant is set, or would not be another.
+        // The intended key is also set, or the value equals its default.
         ("tokenAuthOm: true\ntokenAuthOn: true", None),
         ("tokenAuthOm: false", None),
         ("managerToken: a", Some(("WK_MANAGER_TOKEN", "b"))),
-        // It keeps nobody out.
+        // Not a security setting.
         ("adr: ':1'", None),
     ] {
         assert_eq!(said(&config(file, variable.as_slice())).len(), 1, "{file}");
@@ -75,7 +75,7 @@ fn visitors_are_switched_off_by_an_empty_ending_in_the_file() {
     }
 }
 
-/// v2.2.5 reads it and lets visitors in all the same.
+/// v2.2.5 parses this setting but admits visitors regardless.
 #[test]
 fn visitors_are_switched_off_in_plain_words() {
     let suffix = |file, variables: &[(&str, &str)]| {

@@ -1,4 +1,4 @@
-//! A configuration file as a flat list of dotted keys, whatever its format.
+//! Parses a YAML, JSON or TOML configuration file into a flat list of dotted keys.
 
 use std::path::Path;
 
@@ -6,19 +6,19 @@ use saphyr::{LoadableYamlNode, ScalarStyle, Yaml, YamlLoader};
 
 use super::ConfigError;
 
-/// What was written for one key, before anyone asks what it means.
+/// The uninterpreted value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Raw {
-    /// One value as text. `bare`: it stood without quotes, so `2` is a number and not the text "2".
+    /// A single value. An unquoted (`bare`) `2` is a number rather than a string.
     Scalar {
         /// The text, escapes resolved.
         text: String,
-        /// Whether the file had it without quotes.
+        /// Whether the value was unquoted.
         bare: bool,
     },
-    /// A list of values, each as text.
+    /// A list of strings.
     List(Vec<String>),
-    /// A list with lists or mappings in it: no key takes one.
+    /// A list containing lists or mappings, which no key accepts.
     Nested,
 }
 
@@ -40,7 +40,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<(String, Raw)>, ConfigError> {
     }
 }
 
-/// The text of a file: UTF-8, or UTF-16 with its mark, as PowerShell writes it.
+/// Decodes UTF-8, or UTF-16 with a byte order mark as written by PowerShell.
 fn decode(bytes: &[u8]) -> Result<String, String> {
     let units = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, _) = bytes.as_chunks::<2>();
@@ -64,7 +64,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
     Err(format!("line {line} is not UTF-8: save the file as UTF-8"))
 }
 
-/// A YAML document into dotted keys, in the order written. Nulls are left out.
+/// Flattens a YAML document into dotted keys, in order, omitting nulls.
 pub(super) fn yaml(text: &str) -> Result<Vec<(String, Raw)>, String> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     // This loader reports duplicate keys, the one below keeps scalars as they were written.
@@ -89,7 +89,7 @@ pub(super) fn yaml(text: &str) -> Result<Vec<(String, Raw)>, String> {
     Ok(flat)
 }
 
-/// The reason why a file is broken, with the slip behind it that its reader only hints at.
+/// Appends the likely cause to a YAML parser error.
 fn slip(text: &str, reason: String) -> String {
     let found = text.lines().enumerate().find_map(|(place, line)| {
         let written = line.split(" #").next().unwrap_or_default().trim_end();
@@ -203,7 +203,7 @@ fn json_node(at: &str, value: &serde_json::Value, flat: &mut Vec<(String, Raw)>)
 }
 
 fn toml(text: &str) -> Result<Vec<(String, Raw)>, String> {
-    // Dates become strings on the way, which is all that any key could want of one.
+    // No key takes a date, so converting through JSON loses nothing.
     let table: toml::Table = text.parse().map_err(|e: toml::de::Error| e.to_string())?;
     let value = serde_json::to_value(table).map_err(|e| e.to_string())?;
     let mut flat = Vec::new();
@@ -286,7 +286,7 @@ mod tests {
             assert_eq!(decode(&bytes).as_deref(), Ok(text));
         }
         assert_eq!(decode(b"\xef\xbb\xbfa: 1").as_deref(), Ok("a: 1"));
-        // GBK, and UTF-16 without its mark.
+        // GBK, and UTF-16 without a byte order mark.
         let wanted = Err("line 2 is not UTF-8: save the file as UTF-8".to_owned());
         assert_eq!(decode(b"a: 1\nb: \xc4\xe3\n"), wanted);
         assert!(decode(b"a\0:\0").is_err());
@@ -303,7 +303,7 @@ mod tests {
             ("cluster:\n\tnodeId: 7\n", "; line 2: it begins with a tab, write blanks"),
             ("mode： release\n", "; line 1: its colon is a full-width one, write a plain one"),
             ("WK_MODE=release\n", "; line 1: write `key: value`"),
-            // As who takes only the # off leaves it.
+            // The result of removing `#` but not the following space.
             ("mode: x\n auth:\n   users: [a]\n", "; lines of one group begin in the same column"),
             ("demo:\n  on: true\n auth:\n", "; lines of one group begin in the same column"),
             ("addr: tcp://a:1\nmanager:\n  on: true # a:b\nlist: ['x:y'\n", ""),

@@ -1,4 +1,4 @@
-//! Manager users and their rights (docs/settings.md#manager-users).
+//! Manager users and their permissions (docs/settings.md#manager-users).
 
 use jindou_api::Right;
 use jindou_core::id::SYSTEM_UID;
@@ -12,10 +12,10 @@ use super::warning::ConfigWarning;
 /// A user of the manager pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManagerUser {
-    /// Log-in name.
+    /// Login name.
     pub name: String,
     pub password: Secret,
-    /// What it may do.
+    /// Granted permissions.
     pub rights: Vec<Right>,
 }
 

@@ -1,9 +1,9 @@
-//! Text into values, by the rules of Go's `cast` library that v2.2.5 reads its settings with, plus
-//! the day unit `d` and byte units of ours (docs/settings.md#reading).
+//! Parses values like Go's `cast` library, which v2.2.5 uses, extended with `d` for days and with
+//! size units (docs/settings.md#reading).
 
 use std::time::Duration;
 
-/// A boolean in the words of Go and of YAML, in any case; `None` for any other text.
+/// Parses a Go or YAML boolean, ignoring case.
 pub(super) fn boolean(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "1" | "t" | "true" | "y" | "yes" | "on" => Some(true),
@@ -12,7 +12,7 @@ pub(super) fn boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// A whole number: decimal, `0x…`, `0o…`, `0b…`, with `_` between digits; `5.0` counts as 5.
+/// Parses an integer: decimal, `0x…`, `0o…` or `0b…`, with optional `_` separators; `5.0` is 5.
 pub(super) fn integer(text: &str) -> Option<i64> {
     let text = text.trim().replace('_', "");
     let (negative, digits) = match text.strip_prefix('-') {
@@ -36,8 +36,8 @@ pub(super) fn integer(text: &str) -> Option<i64> {
     parsed.ok().map(|n| if negative { -n } else { n })
 }
 
-/// A count of bytes: a whole number, or one followed by `B`, `K`, `KB`, `KiB`, `M`, … `GiB` (all
-/// powers of 1024, in any case).
+/// Parses a size: an integer with an optional unit `B`, `K`, `KB`, `KiB`, `M`, … `GiB` (powers of
+/// 1024, case-insensitive).
 pub(super) fn size(text: &str) -> Option<i64> {
     let text = text.trim();
     let cut = text
@@ -64,8 +64,8 @@ pub(super) fn size_text(n: u64) -> String {
     n.to_string()
 }
 
-/// A duration in Go's syntax (`500ms`, `1h30m`, `1.5s`) with `d` for 24 hours. Text without a unit is
-/// nanoseconds, as `cast` has it. `None` for anything else and for negative values.
+/// Parses a Go duration (`500ms`, `1h30m`, `1.5s`), with `d` for 24 hours. A bare number is
+/// nanoseconds, as in `cast`. Returns `None` if invalid or negative.
 pub(super) fn duration(text: &str) -> Option<Duration> {
     let text = text.trim();
     let text = text.strip_prefix('+').unwrap_or(text);
@@ -120,7 +120,7 @@ fn part(number: &str, unit: u128) -> Option<u128> {
     Some(total)
 }
 
-/// A duration as text that [`duration`] reads back, without Go's trailing zero parts: `3m`, `1h30m`.
+/// Formats a duration for [`duration`], omitting Go's trailing zero parts: `3m`, `1h30m`.
 pub(super) fn duration_text(d: Duration) -> String {
     let nanos = d.as_nanos();
     if nanos == 0 {

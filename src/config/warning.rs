@@ -1,4 +1,4 @@
-//! What an operator must be told about the configuration: nothing written is dropped in silence (G20).
+//! Configuration warnings: no configured value is ignored silently (G20).
 
 use std::fmt;
 use std::path::PathBuf;
@@ -6,9 +6,9 @@ use std::path::PathBuf;
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody wrote it.
+    /// The built-in default.
     Default,
-    /// Nobody wrote it, and `profile: closed` says so.
+    /// The default of `profile: closed`.
     Profile,
     /// Computed from other values because it was left empty.
     Derived,
@@ -33,10 +33,10 @@ impl fmt::Display for Origin {
     }
 }
 
-/// One thing to be logged as a warning at start.
+/// A warning to log at startup.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigWarning {
-    /// A key of the file that does not exist.
+    /// An unknown key in the file.
     #[error("{origin}: unknown key `{name}` is ignored{hint}")]
     UnknownKey {
         /// As written, dotted.
@@ -54,54 +54,54 @@ pub enum ConfigWarning {
         /// A variable of similar name, as `, did you mean …?`, or empty.
         hint: String,
     },
-    /// A value that cannot be used.
+    /// An invalid value that was replaced by a fallback.
     #[error("{key} = {written:?} from {origin} cannot be used ({why}); {used:?} is used instead")]
     Unusable {
         key: &'static str,
-        /// The text, masked for secrets.
+        /// The configured value, redacted if secret.
         written: String,
-        /// Where it was written.
+        /// Its source.
         origin: Origin,
-        /// What is wrong with it.
+        /// Why it is invalid.
         why: String,
-        /// What applies now.
+        /// The value used instead.
         used: String,
     },
-    /// One item of a list that cannot be used; the others are.
+    /// An invalid list item; the remaining items are used.
     #[error("{key}: item {item:?} is skipped ({why})")]
     Skipped {
         key: &'static str,
         /// The item, masked for secrets.
         item: String,
-        /// What is wrong with it.
+        /// Why it is invalid.
         why: String,
     },
-    /// A variable with the name of a group hides that group of the file, as in v2.2.5.
+    /// A variable named after a section hides that section of the file, as in v2.2.5.
     #[error(
         "{variable} hides all of `{group}` in the file (only its single keys' own variables count); remove it"
     )]
     Hidden {
         variable: String,
-        /// The group of keys.
+        /// The hidden section.
         group: String,
     },
-    /// A key that is known and changes nothing.
+    /// A known key that has no effect.
     #[error("{key} from {origin} has no effect ({why})")]
     NoEffect {
-        /// The key as its documents spell it.
+        /// The documented key name.
         key: String,
-        /// Where it was written.
+        /// Its source.
         origin: Origin,
         why: &'static str,
     },
-    /// A key of a part of v2.2.5 that comes later.
+    /// A key for a v2.2.5 feature that is not implemented.
     #[error("{key} from {origin} is not served by this version: it has no effect")]
     NotServed {
         key: &'static str,
-        /// Where it was written.
+        /// Its source.
         origin: Origin,
     },
-    /// There is no file, and `--ignoreMissingConfig` said to go on.
+    /// The file is missing and `--ignoreMissingConfig` is set.
     #[error("there is no {}: settings come from the environment", .0.display())]
     NoFile(PathBuf),
     /// Settings that contradict each other.
@@ -110,7 +110,7 @@ pub enum ConfigWarning {
 }
 
 impl ConfigWarning {
-    /// Whether the operator has asked for it: no warning, then.
+    /// Whether the operator requested this behaviour, so that it is only informational.
     pub fn is_expected(&self) -> bool {
         matches!(self, Self::NoFile(_))
     }

@@ -1,4 +1,5 @@
-//! Stage one: what was written. The file's keys, then the environment over them (docs/settings.md#reading).
+//! The first loading stage: raw values from the file, overridden by the environment
+//! (docs/settings.md#reading).
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -11,28 +12,27 @@ use super::tree::Raw;
 use super::warning::{ConfigWarning, Origin};
 use super::{ConfigError, spelling};
 
-/// What was written for each key, with the winner of file and environment, and what is to be said
-/// about the rest. Nothing is interpreted yet.
+/// The uninterpreted value of each key after merging the sources, and warnings about unused input.
 #[derive(Debug, Default)]
 pub struct Written {
     entries: BTreeMap<&'static str, Entry>,
     warnings: Vec<ConfigWarning>,
-    /// What resembles settings that keep somebody out.
+    /// Unknown names that resemble security settings.
     misspelt: Vec<Misspelt>,
 }
 
-/// What was written under a name that is no key's.
+/// A value configured under an unknown name.
 #[derive(Clone, Debug)]
 struct Misspelt {
-    /// Its name, and where.
+    /// The unknown name and its source.
     written: String,
-    /// The key that is meant, and how it is spelled there.
+    /// The intended key; `suggestion` is its spelling for that source.
     key: &'static Key,
     meant: String,
     raw: Raw,
 }
 
-/// One written value.
+/// A raw value and its source.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) raw: Raw,
@@ -40,8 +40,8 @@ pub(super) struct Entry {
 }
 
 impl Written {
-    /// Joins the sources. `file` is a parsed file with its path; `variables` the whole environment, of
-    /// which only non-empty `WK_*` count; `mode` the `--mode` flag, which only replaces a default.
+    /// Merges the sources. `file` is a parsed file and its path; only non-empty `WK_*` entries of
+    /// `variables` are used; `mode` is the `--mode` flag, which overrides only the default.
     pub(super) fn join(
         file: Option<(&Path, Vec<(String, Raw)>)>,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
@@ -69,7 +69,7 @@ impl Written {
         written
     }
 
-    /// The `WK_*` variables that count; empty ones are as good as unset.
+    /// Selects the `WK_*` variables; empty ones count as unset.
     fn wanted(
         &mut self,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
@@ -94,7 +94,7 @@ impl Written {
         wanted
     }
 
-    /// Groups (lower case, with the dot) that a variable of their own name hides.
+    /// The sections (lower case, with a trailing dot) hidden by a variable of the same name.
     fn hidden_groups(&mut self, variables: &BTreeMap<String, String>) -> Vec<String> {
         let mut hidden = Vec::new();
         for group in groups() {
@@ -143,7 +143,8 @@ impl Written {
         self.warnings.push(ConfigWarning::UnknownVariable { name, hint });
     }
 
-    /// What to say about a name that is no key's. One that was meant to keep somebody out is noted.
+    /// Returns the suggestion for an unknown name, and records it if it resembles a security
+    /// setting.
     fn hint(
         &mut self,
         key: Option<&'static Key>,
@@ -160,8 +161,8 @@ impl Written {
         hint
     }
 
-    /// Whether nothing stands open because a name is misspelt: what has the right name, too, or says no more than the
-    /// default, opens nothing.
+    /// Fails on a misspelt security setting, unless the correct key is also set or the value equals
+    /// the default.
     pub(super) fn ensure_guards(&self) -> Result<(), ConfigError> {
         let opens = |m: &&Misspelt| self.entry(m.key).is_none() && !says_default(m.key, &m.raw);
         match self.misspelt.iter().find(opens) {
@@ -172,8 +173,8 @@ impl Written {
         }
     }
 
-    /// `docker --env-file` and lists in compose files keep the quotes that a shell takes away. Of a
-    /// secret they may be a part: whoever shows it may have it from the same file.
+    /// Strips the quotes that `docker --env-file` and Compose lists preserve. Secrets keep them,
+    /// because a client may read its copy from the same file.
     fn unquoted(&mut self, key: &'static Key, name: &str, text: String) -> String {
         let inner = ['"', '\'']
             .iter()
@@ -203,12 +204,12 @@ impl Written {
         }
     }
 
-    /// What was written for `key`, if anything.
+    /// The raw value of `key`, if set.
     pub(super) fn entry(&self, key: &Key) -> Option<&Entry> {
         self.entries.get(key.name)
     }
 
-    /// What is to be told about keys that set nothing.
+    /// Warnings about unused keys.
     pub(super) fn warnings(&self) -> &[ConfigWarning] {
         &self.warnings
     }
@@ -224,13 +225,13 @@ fn no_effect(key: String, origin: Origin, effect: Effect) -> ConfigWarning {
     ConfigWarning::NoEffect { key, origin, why }
 }
 
-/// Whether `name` stands below one of the prefixes (each ends in a dot), in any case.
+/// Whether `name` starts with one of the prefixes (each ending in a dot), ignoring case.
 fn below(name: &str, prefixes: &[&str]) -> bool {
     let name = name.to_lowercase();
     prefixes.iter().any(|prefix| name.starts_with(&prefix.to_lowercase()))
 }
 
-/// All groups of keys: `manager`, `logger`, `logger.loki`, …
+/// All sections: `manager`, `logger`, `logger.loki`, …
 fn groups() -> Vec<String> {
     let mut groups: Vec<String> = keys::ALL
         .iter()
@@ -242,7 +243,7 @@ fn groups() -> Vec<String> {
     groups
 }
 
-/// The text to show for what was written: lists joined by blanks, secrets masked.
+/// Formats a raw value, joining lists with spaces and redacting secrets.
 pub(super) fn shown(key: &Key, raw: &Raw) -> String {
     if key.secret {
         return "***".to_owned();
@@ -256,7 +257,7 @@ pub(super) fn shown(key: &Key, raw: &Raw) -> String {
     }
 }
 
-/// Items of a list key: a list as it is, one text split at any run of blanks.
+/// The items of a list value; a string is split on whitespace.
 pub(super) fn items(raw: &Raw) -> Option<Vec<String>> {
     match raw {
         Raw::Scalar { text, .. } => Some(text.split_whitespace().map(str::to_owned).collect()),
@@ -267,7 +268,7 @@ pub(super) fn items(raw: &Raw) -> Option<Vec<String>> {
     }
 }
 
-/// Whether the kind is one that a list cannot be written for.
+/// Whether the type requires a single value.
 pub(super) fn wants_scalar(kind: Kind) -> bool {
     !matches!(kind, Kind::List)
 }

@@ -16,7 +16,7 @@ pub(super) fn slots(salvage: &Salvage) -> impl Iterator<Item = SlotId> + use<> {
     (0..salvage.slots.count).map(SlotId).chain([CLUSTER_SLOT])
 }
 
-/// What state and log hold of a slot's group.
+/// The salvaged state and log of a Raft group.
 pub(super) fn replica(salvage: &Salvage, slot: SlotId) -> Salvaged {
     let state = salvage.inventory.slots.get(&slot).cloned().unwrap_or_default();
     let mut log = salvage.logs.get(&GroupId::of(slot).0).cloned().unwrap_or_default();
@@ -50,7 +50,7 @@ pub(super) fn single_node(salvage: &Salvage) -> io::Result<(Plan, LostEntries)> 
     let (mut plan, mut lost) = (Plan::default(), LostEntries::new());
     let mut replicas: BTreeMap<_, _> =
         slots(salvage).map(|slot| (slot, replica(salvage, slot))).collect();
-    // A slot would ignore new outbox rows under an index that it has already received.
+    // A Raft group would ignore new outbox rows under an index that it has already received.
     for (source, index) in replicas.values().flat_map(Salvaged::received).collect::<Vec<_>>() {
         replicas
             .entry(source)

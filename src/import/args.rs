@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-/// Copy users, channels, histories and conversations from a running v2.2.5.
+/// Import users, channels, messages and conversations from a running WuKongIM v2.2.5.
 #[derive(Args, Clone, Debug)]
 #[command(
     after_help = "The source is only read, through its public and manager APIs; nothing of it changes.\n\
@@ -12,35 +12,35 @@ use clap::Args;
     jindou import --from http://10.0.0.9:5001 --to http://127.0.0.1:5001"
 )]
 pub struct ImportArgs {
-    /// HTTP API of the server to read, any node of it
+    /// HTTP API URL of any source node
     #[arg(long, value_name = "URL")]
     pub from: String,
 
-    /// Its managerToken, when it has one; better in JINDOU_IMPORT_FROM_TOKEN
+    /// managerToken of the source, if set; prefer JINDOU_IMPORT_FROM_TOKEN
     #[arg(long, value_name = "TOKEN")]
     pub from_token: Option<String>,
 
-    /// Its manager port, for the data pages; else they are read through --from
+    /// Manager URL of the source, for listing its data [default: use --from]
     #[arg(long, value_name = "URL", requires = "user")]
     pub manager: Option<String>,
 
-    /// A user of its manager port
+    /// Manager user on the source
     #[arg(long, value_name = "NAME", requires = "manager")]
     pub user: Option<String>,
 
-    /// That user's password; better in JINDOU_IMPORT_PASSWORD
+    /// Password of that user; prefer JINDOU_IMPORT_PASSWORD
     #[arg(long, value_name = "PASSWORD")]
     pub password: Option<String>,
 
-    /// HTTP API of the server to fill, any node of it
+    /// HTTP API URL of any target node
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:5001")]
     pub to: String,
 
-    /// Its managerToken; better in WK_MANAGERTOKEN, where other users of the machine don't see it
+    /// managerToken of the target; prefer WK_MANAGERTOKEN, which other local users cannot see
     #[arg(long, value_name = "TOKEN")]
     pub token: Option<String>,
 
-    /// How long a side may be away before the import ends
+    /// How long to retry an unreachable server before aborting
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     pub patience: u64,
 }

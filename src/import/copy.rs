@@ -1,4 +1,4 @@
-//! Copying, kind by kind.
+//! Copies each kind of data from the source to the target.
 
 use jindou_core::channel_info::kind;
 use serde::de::IgnoredAny;
@@ -8,15 +8,13 @@ use super::peer::Fault;
 use super::side::{ConversationRow, DeviceRow, HIDDEN_TOKEN, LISTS, MessageRow, Side, reader_of};
 use super::{Run, Seen};
 
-/// Rows of one request.
 const ROWS_PER_REQUEST: usize = 500;
-/// Uids of one request.
 const UIDS_PER_REQUEST: usize = 1000;
-/// About how many bytes of content one request has.
+/// Approximate payload bytes per request.
 const CONTENT_PER_REQUEST: usize = 1 << 20;
 
 impl Run {
-    /// Copies everything, and tells how many histories no reader leads to.
+    /// Copies everything and returns the number of channels whose history cannot be addressed.
     pub(super) fn copy(&mut self) -> Result<u64, Fault> {
         self.copy_systems()?;
         self.copy_devices()?;
@@ -62,7 +60,7 @@ impl Run {
         Ok(())
     }
 
-    /// Flags, and the lists of channels with flags, of channels in use, and of users.
+    /// Copies channel flags, then the lists of flagged channels, active channels and users.
     fn copy_channels(&mut self) -> Result<(), Fault> {
         self.progress.stage("channels", None);
         let mut problems = Vec::new();
@@ -96,14 +94,14 @@ impl Run {
         })
     }
 
-    /// Does something for each list of each channel of the source that may have one.
+    /// Calls `f` for each list of every source channel that can have lists.
     pub(super) fn each_list(
         &mut self,
         mut f: impl FnMut(&mut Self, &str, u8, &'static str) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         let mut seen = Seen::default();
         self.each_channel(|run, id, channel_type| {
-            // A slash in an id ends it, for the routes of lists of both sides.
+            // The list routes of both servers cannot address an ID that contains a slash.
             let has_lists = !(channel_type == kind::PERSON && id.contains('@') || id.contains('/'));
             if has_lists && seen.is_new(id, channel_type) {
                 for list in LISTS {
@@ -115,8 +113,8 @@ impl Run {
         })
     }
 
-    /// The channels of the source: with flags, in use, and each user's own. Some come twice. Rows
-    /// are gathered page by page, for whoever is called may write.
+    /// Calls `f` for flagged, active and per-user source channels, possibly with duplicates. All
+    /// pages are collected first, because `f` may write.
     fn each_channel(
         &mut self,
         mut f: impl FnMut(&mut Self, &str, u8) -> Result<(), Fault>,
@@ -131,7 +129,7 @@ impl Run {
         Ok(())
     }
 
-    /// Copies what the target has not got of each history.
+    /// Copies the messages that the target lacks.
     fn copy_histories(&mut self) -> Result<u64, Fault> {
         let (mut channels, mut total, mut unreachable) = (Vec::new(), 0_u64, 0);
         self.source.used_channels(|channel| {
@@ -185,7 +183,7 @@ fn keep(found: &mut Vec<(String, u8)>, id: String, channel_type: u8) -> Result<(
     Ok(())
 }
 
-/// How many of the first messages fit one request; at least one.
+/// The number of leading messages that fit in one request; at least one.
 fn fitting(messages: &[MessageRow]) -> usize {
     let mut size = 0;
     let beyond = messages.iter().position(|message| {

@@ -1,9 +1,9 @@
-//! `jindou import`: copies what a running v2.2.5 lets be read into a node of ours (docs/import.md).
+//! `jindou import`: copies the readable data of a running WuKongIM v2.2.5 into Jindou
+//! (docs/import.md).
 //!
-//! The source is read through its public routes and data pages, the target written through
-//! /migrate/* and read back. Every write may be made twice, and of a history only what the target
-//! has not got is asked for: so there is no file of progress, and whoever was interrupted begins
-//! again.
+//! The source is read through its public and manager APIs; the target is written through /migrate/*
+//! and read back. Writes are idempotent and only missing messages are fetched, so an interrupted
+//! import is simply rerun and needs no checkpoint file.
 
 mod args;
 mod copy;
@@ -24,12 +24,12 @@ use peer::{Fault, Peer};
 use progress::Progress;
 use side::Side;
 
-/// How many channels that could not be copied to name.
+/// Maximum number of problems to print.
 const NAMED_MAX: usize = 20;
-/// With so many bad channels something else is wrong.
+/// Abort after this many failed channels, which indicates a general failure.
 const PROBLEMS_MAX: usize = 1000;
 
-/// What v2.2.5 gives no way to read.
+/// Data that v2.2.5 does not expose.
 const UNREADABLE: &[&str] = &[
     "flags of channels other than ban and disband (large, send_ban, allow_stranger): set them again \
      with POST /channel/info",
@@ -48,17 +48,17 @@ const UNREADABLE: &[&str] = &[
     "bindings of users to plugins, and plugins",
 ];
 
-/// An import under way.
+/// The state of a running import.
 struct Run {
     source: Side,
     target: Side,
     progress: Progress,
-    /// What was bad, and did not keep the rest from being copied.
+    /// Non-fatal errors.
     problems: Vec<String>,
 }
 
 impl Run {
-    /// A bad channel is noted, and the import goes on; anything worse ends it.
+    /// Records a per-channel error and continues; other errors abort the import.
     fn note(&mut self, done: Result<(), Fault>) -> Result<(), Fault> {
         match done {
             Err(Fault::Bad(what)) if self.problems.len() < PROBLEMS_MAX => {
@@ -70,10 +70,11 @@ impl Run {
     }
 }
 
-/// Copies, compares, and writes the table of both sides to `out`.
+/// Copies and verifies the data, and writes the comparison table to `out`.
 ///
 /// # Errors
-/// A side is away for too long or refuses; something could not be copied; the sides differ.
+/// A server stays unreachable or denies access, some data could not be copied, or source and target
+/// differ.
 pub fn run(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let patience = Duration::from_secs(args.patience);
     let variable = |name: &str| std::env::var(name).ok();
@@ -128,12 +129,12 @@ pub fn run(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Channels that were met already: 16 bytes each.
+/// The set of visited channels, 16 bytes each.
 #[derive(Default)]
 struct Seen(HashSet<u128>);
 
 impl Seen {
-    /// Whether a channel is met for the first time.
+    /// Adds a channel and returns whether it is new.
     fn is_new(&mut self, id: &str, channel_type: u8) -> bool {
         self.0.insert(tally::hash_of(&(id, channel_type)))
     }

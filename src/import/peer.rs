@@ -1,4 +1,4 @@
-//! One side of an import: questions to an HTTP API, repeated while it is away.
+//! HTTP client for the source and target, with retries.
 
 use std::time::{Duration, Instant};
 
@@ -8,29 +8,28 @@ use serde::de::DeserializeOwned;
 
 use crate::{config::without_secrets, trust};
 
-/// The first and the longest pause between two tries.
+/// Initial and maximum retry backoff.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// How often the same question may be refused: a slot may have no leader for a while.
+/// Retries after an error status; a slot may be temporarily leaderless.
 const REFUSALS_MAX: u32 = 6;
-/// How often it may be answered with something else: an answer may have been cut off.
+/// Retries after an invalid response, which may have been truncated.
 const DAMAGES_MAX: u32 = 2;
-/// How much of a bad answer to show.
+/// Characters of a response to include in an error.
 const SHOWN_SIZE: usize = 200;
 
-/// Why there is no answer.
+/// A failed import request.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Fault {
-    /// The side has been away for as long as one may wait, or does not let the caller in: the
-    /// import ends.
+    /// The server stayed unreachable or denied access; the import aborts.
     #[error("{0}")]
     Away(String),
-    /// What was asked is refused, or answered with something else; the rest may be fine.
+    /// One request was rejected or got an invalid response; the import can continue.
     #[error("{0}")]
     Bad(String),
 }
 
-/// The API of one side.
+/// A client for one server's HTTP API.
 pub(super) struct Peer {
     name: &'static str,
     url: String,
@@ -39,7 +38,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// The API of `name` (`the source`), which `token` opens.
+    /// Creates a client. `name`, such as `the source`, appears in errors.
     pub(super) fn new(
         name: &'static str,
         url: &str,
@@ -75,7 +74,7 @@ impl Peer {
         self.ask("POST", path, &body.to_string())
     }
 
-    /// An answer, after as many tries as it takes.
+    /// Sends a request, retrying with exponential backoff.
     fn ask<T: DeserializeOwned>(&self, method: &str, path: &str, body: &str) -> Result<T, Fault> {
         let began = Instant::now();
         let (mut pause, mut refusals, mut damages) = (PAUSE_MIN, 0, 0);
@@ -94,7 +93,7 @@ impl Peer {
                     return Err(Fault::Away(self.told(method, path, &why)));
                 }
                 Ok((status, text)) => {
-                    // What is not there does not come by asking again.
+                    // A 404 is not retried.
                     refusals = if status == 404 { REFUSALS_MAX + 1 } else { refusals + 1 };
                     Fault::Bad(self.told(method, path, &format!("{status}: {}", shown(&text))))
                 }
@@ -105,7 +104,7 @@ impl Peer {
                 Fault::Bad(_) if refusals <= REFUSALS_MAX && damages <= DAMAGES_MAX => {}
                 Fault::Away(_) | Fault::Bad(_) => return Err(fault),
             }
-            // There is no event to wait for: the other side is another program, and says nothing.
+            // The remote server gives no recovery signal, so poll.
             std::thread::sleep(pause);
             pause = (pause * 2).min(PAUSE_MAX);
         }
@@ -116,7 +115,7 @@ impl Peer {
     }
 }
 
-/// The beginning of an answer, fit for a terminal.
+/// The start of a response, escaped for a terminal.
 fn shown(text: &str) -> String {
     let mut shown: String = text.trim().chars().take(SHOWN_SIZE).collect();
     if shown.len() < text.trim().len() {
@@ -125,7 +124,7 @@ fn shown(text: &str) -> String {
     shown.escape_debug().to_string()
 }
 
-/// A text as a part of a path or a query.
+/// Percent-encodes a path segment or query value.
 pub(super) fn encoded(text: &str) -> String {
     percent_encoded(text, "-_.~@")
 }

@@ -1,13 +1,13 @@
-//! How far it is: a bar on a terminal, a line per stage elsewhere.
+//! Progress output: a bar on a terminal, otherwise one line per stage.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-/// How often the bar is drawn at most.
+/// Minimum interval between redraws.
 const DRAW_EVERY: Duration = Duration::from_millis(100);
 const BAR_WIDTH: u64 = 30;
 
-/// The progress of one stage after the other, on standard error.
+/// Reports the progress of consecutive stages on stderr.
 pub(super) struct Progress {
     is_terminal: bool,
     stage: &'static str,
@@ -24,7 +24,7 @@ impl Progress {
         Self { is_terminal, stage: "", done: 0, total: None, drawn: now, began: now }
     }
 
-    /// A stage begins, the last one ends.
+    /// Finishes the current stage and starts a new one.
     pub(super) fn stage(&mut self, stage: &'static str, total: Option<u64>) {
         self.end();
         (self.stage, self.done, self.total) = (stage, 0, total);
@@ -32,7 +32,7 @@ impl Progress {
         self.draw();
     }
 
-    /// So many more are done.
+    /// Advances by `count` items.
     pub(super) fn add(&mut self, count: u64) {
         self.done += count;
         if self.is_terminal && self.drawn.elapsed() >= DRAW_EVERY {
@@ -40,7 +40,7 @@ impl Progress {
         }
     }
 
-    /// The last stage ends.
+    /// Finishes the current stage.
     pub(super) fn end(&mut self) {
         if self.stage.is_empty() {
             return;
@@ -51,7 +51,7 @@ impl Progress {
         } else {
             format!("{}: {} in {:.1} s", self.stage, self.done, self.began.elapsed().as_secs_f64())
         };
-        // There may be nobody to tell.
+        // stderr may be closed.
         let _ = writeln!(std::io::stderr(), "{line}");
         self.stage = "";
     }

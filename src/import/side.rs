@@ -1,5 +1,5 @@
-//! What a side holds, read through its API: pages of rows, lists and histories. Both sides are read
-//! by the same code, so that what differs is content.
+//! Reads rows, lists and messages from a server. Source and target use the same code, so any
+//! difference is in the data.
 
 use jindou_core::channel_info::kind;
 use jindou_core::id::person_channel;
@@ -8,24 +8,23 @@ use serde_json::json;
 
 use super::peer::{Fault, Peer, encoded};
 
-/// Rows of one data page.
+/// Rows per page of a manager listing.
 const ROWS_PER_PAGE: usize = 200;
-/// Conversations of one page: v2 counts its way to each page from the start.
+/// Large, because v2 scans from the start for every page.
 const CONVERSATIONS_PER_PAGE: usize = 5000;
-/// Messages of one page.
 const MESSAGES_PER_PAGE: usize = 200;
-/// Who reads histories of channels that are not of two persons. It is nobody's uid.
+/// The reserved uid used to read the history of non-person channels.
 const READER: &str = "____import";
 
-/// A side: its public API, and where its data pages are.
+/// The source or target server.
 pub(super) struct Side {
     /// The public API.
     pub(super) api: Peer,
-    /// The data pages; `None`: where the API is.
+    /// The manager API for listings; `None`: use the public API.
     pub(super) pages: Option<Peer>,
 }
 
-/// A row that pages are turned by.
+/// A row paginated by creation time.
 pub(super) trait Dated {
     /// Unix ns.
     fn created_at(&self) -> i64;
@@ -38,7 +37,7 @@ pub(super) struct UserRow {
     created_at: i64,
 }
 
-/// What stands for a token where tokens are hidden.
+/// The placeholder for a redacted token.
 pub(super) const HIDDEN_TOKEN: &str = "******";
 
 #[derive(Clone, Deserialize, Serialize)]
@@ -87,7 +86,7 @@ struct Header {
     sync_once: u8,
 }
 
-/// A message as histories show it: what of it is copied and compared.
+/// The message fields that are copied and compared.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct MessageRow {
     #[serde(default)]
@@ -131,18 +130,18 @@ impl Dated for ChannelRow {
 struct Page<T> {
     #[serde(default)]
     more: u8,
-    /// Go writes a list that was never filled as `null`.
+    /// Go encodes a nil slice as `null`.
     data: Option<Vec<T>>,
-    /// What a node of ours could not read.
+    /// Read errors reported by a Jindou node.
     #[serde(default)]
     errors: Vec<String>,
 }
 
-/// Which list of a channel.
+/// The names of a channel's lists.
 pub(super) const LISTS: [&str; 3] = ["subscribers", "denylist", "allowlist"];
 
-/// Who reads the history of a channel, and under which id. `None`: no reader leads there, for v2
-/// makes the stored id of a person channel out of both uids.
+/// The login uid and channel ID with which to read a channel's history. `None` if it cannot be
+/// addressed, since v2 derives the stored ID of a person channel from both uids.
 pub(super) fn reader_of(id: &str, channel_type: u8) -> Option<(&str, &str)> {
     if channel_type != kind::PERSON {
         return Some((READER, id));
@@ -156,7 +155,7 @@ impl Side {
         self.pages.as_ref().unwrap_or(&self.api)
     }
 
-    /// Every row of a data page, the youngest first.
+    /// Calls `f` for every row of a listing, newest first.
     fn each<T: Dated + DeserializeOwned>(
         &self,
         path: &str,
@@ -243,8 +242,8 @@ impl Side {
                 row.created_at = row.created_at.max(0);
                 row.updated_at = row.updated_at.max(0);
             }
-            // A row must not stand without the history that it counts in: commands to come would
-            // be taken for read.
+            // Skip conversations whose history is not copied: future command messages would count
+            // as already read.
             rows.retain(|row| {
                 !row.uid.trim().is_empty() && reader_of(&row.channel_id, row.channel_type).is_some()
             });
@@ -253,7 +252,7 @@ impl Side {
         Ok(())
     }
 
-    /// Conversations of some users, from a side of ours.
+    /// The conversations of the given users (Jindou only).
     pub(super) fn conversations_of(&self, uids: &[String]) -> Result<Vec<ConversationRow>, Fault> {
         self.api.post("/migrate/conversations/read", &json!({ "uids": uids }))
     }
@@ -276,7 +275,7 @@ impl Side {
         Ok(uids.unwrap_or_default())
     }
 
-    /// The last seq of a channel, from a side of ours.
+    /// The last seq of a channel (Jindou only).
     pub(super) fn last_seq(&self, id: &str, channel_type: u8) -> Result<u64, Fault> {
         #[derive(Deserialize)]
         struct Last {
@@ -289,8 +288,8 @@ impl Side {
         Ok(last.message_seq)
     }
 
-    /// The messages of a channel from a seq on, in pages. A page that is too large to be read, or
-    /// damaged, is read in smaller ones.
+    /// Reads a channel's messages in pages, starting at `next`. An oversized or invalid page is
+    /// retried with a smaller limit.
     pub(super) fn messages(
         &self,
         (id, channel_type): (&str, u8),
@@ -334,7 +333,7 @@ impl Side {
                     )));
                 }
                 next += 1;
-                // Both spellings are seen for messages of the system.
+                // System messages appear with either this sender or an empty one.
                 if message.from_uid == "____system" {
                     message.from_uid.clear();
                 }

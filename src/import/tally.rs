@@ -1,4 +1,4 @@
-//! Counts and hashes of what a side holds, and the table of both.
+//! Counts and checksums for comparing source and target.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -6,7 +6,7 @@ use std::hash::Hasher;
 use serde::Serialize;
 use siphasher::sip128::{Hasher128, SipHasher13};
 
-/// What is counted. The order is the table's.
+/// The kinds of data, in table order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Systems,
@@ -32,21 +32,21 @@ const KINDS: [(Kind, &str); 9] = [
     (Kind::Conversations, "conversations"),
 ];
 
-/// How many items of a kind, and the sum of their hashes: the order does not matter.
+/// An item count and an order-independent sum of hashes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Sum {
     count: u64,
     hash: u128,
 }
 
-/// What one side holds.
+/// The counts and checksums of one server.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tally([Sum; KINDS.len()]);
 
-/// A hash of anything that has a JSON form.
+/// Hashes the JSON encoding of an item.
 pub(super) fn hash_of(item: &impl Serialize) -> u128 {
     let mut hasher = SipHasher13::new();
-    // Rows have strings for keys and no floats: there is nothing that JSON can't say.
+    // Serialization cannot fail: rows have string keys and no floats.
     hasher.write(&serde_json::to_vec(item).unwrap_or_default());
     hasher.finish128().as_u128()
 }
@@ -61,14 +61,14 @@ impl Tally {
     }
 }
 
-/// Both sides.
+/// The comparison of source and target.
 pub(super) struct Table {
     pub(super) source: Tally,
     pub(super) target: Tally,
 }
 
 impl Table {
-    /// The names of the kinds in which the sides differ.
+    /// The names of the kinds that differ.
     pub(super) fn differing(&self) -> Vec<&'static str> {
         self.rows().filter(|(_, a, b)| a != b).map(|(name, _, _)| name).collect()
     }

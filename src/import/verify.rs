@@ -1,4 +1,4 @@
-//! Reading both sides again, and counting.
+//! Verifies an import by rereading and comparing source and target.
 
 use std::collections::HashSet;
 
@@ -9,11 +9,11 @@ use super::side::{DeviceRow, Side, reader_of};
 use super::tally::{Kind, Table, Tally, hash_of};
 use super::{Run, Seen};
 
-/// Users of one request.
 const UIDS_PER_REQUEST: usize = 500;
 
 impl Run {
-    /// Counts what both sides hold. Lists and histories are those of the source's channels.
+    /// Computes the checksums of both servers. Lists and messages are compared for the source's
+    /// channels.
     pub(super) fn verify(&mut self) -> Result<Table, Fault> {
         self.progress.stage("comparing rows", None);
         let mut table = Table { source: rows_of(&self.source)?, target: rows_of(&self.target)? };
@@ -67,7 +67,7 @@ impl Run {
         Ok(())
     }
 
-    /// The target is asked for the rows of each user that the source has rows of.
+    /// Compares the conversations of every user that has any on the source.
     fn verify_conversations(&mut self, table: &mut Table) -> Result<(), Fault> {
         self.progress.stage("comparing conversations", None);
         let Self { source, target, progress, .. } = self;
@@ -91,7 +91,7 @@ impl Run {
     }
 }
 
-/// The rows of a side that have a list of their own.
+/// Checksums the kinds that have their own listing route.
 fn rows_of(side: &Side) -> Result<Tally, Fault> {
     let mut tally = Tally::default();
     for uid in side.systems()? {
@@ -102,7 +102,7 @@ fn rows_of(side: &Side) -> Result<Tally, Fault> {
         Ok(())
     })?;
     side.devices(|device| {
-        // Ours shows of a token only that there is one.
+        // Jindou reveals only whether a token is set.
         let DeviceRow { uid, device_flag, device_level, token, .. } = device;
         tally.add(Kind::Devices, &(uid, device_flag, device_level, !token.is_empty()));
         Ok(())

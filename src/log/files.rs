@@ -1,4 +1,4 @@
-//! The log's files: one per severity, rotated at 500 MB; of each, the three newest old ones are kept, for 28
+//! Log files: one per severity, rotated at 500 MB. The three newest backups of each are kept for 28
 //! days (docs/settings.md#log).
 
 use std::fs::{self, File, OpenOptions};
@@ -15,7 +15,7 @@ const SIZE_MAX: u64 = 500_000_000;
 const OLD_MAX: usize = 3;
 const AGE_MAX: Duration = Duration::from_secs(28 * 86_400);
 
-/// Where a line belongs.
+/// The file that a line is written to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
     /// info.log: debug lines too.
@@ -24,21 +24,21 @@ pub(super) enum Place {
     Warn,
     /// error.log.
     Error,
-    /// panic.log: with stacks.
+    /// panic.log, with backtraces.
     Panic,
-    /// focus.log: what an operator watches for.
+    /// focus.log: key operational events.
     Focus,
-    /// trace.log: the steps of messages, if they are wanted.
+    /// trace.log: message traces, if enabled.
     Trace,
 }
 
-/// All files of a folder.
+/// The log files in a directory.
 pub(super) struct Files {
     files: [Rotating; 6],
 }
 
 impl Files {
-    /// Opens or creates the files, and removes what is too old.
+    /// Opens or creates the files and removes expired backups.
     pub(super) fn open(folder: &Path) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
         let open = |name| Rotating::open(folder, name, SIZE_MAX);
@@ -72,13 +72,13 @@ impl Sink for Files {
     }
 }
 
-/// A file that makes room for a new one when it has grown.
+/// A log file with size-based rotation.
 struct Rotating {
     folder: PathBuf,
     name: &'static str,
     size_max: u64,
     file: File,
-    /// Device and inode of the file, by which it is known again.
+    /// Device and inode, to detect that the file was replaced.
     id: (u64, u64),
     size: u64,
 }
@@ -91,7 +91,7 @@ impl Rotating {
         Ok(rotating)
     }
 
-    /// Begins the file again, or goes on with what is there.
+    /// Reopens the file for appending, creating it if necessary.
     fn reopen(&mut self) -> io::Result<()> {
         (self.file, self.id, self.size) = append(&path(&self.folder, self.name))?;
         Ok(())
@@ -99,9 +99,9 @@ impl Rotating {
 
     fn write(&mut self, lines: &[u8], since_epoch: Duration) -> io::Result<()> {
         match fs::metadata(path(&self.folder, self.name)) {
-            // Somebody may have emptied it, as logrotate does by `copytruncate`.
+            // The file may have been truncated, as by logrotate's `copytruncate`.
             Ok(there) if (there.dev(), there.ino()) == self.id => self.size = there.len(),
-            // Somebody has moved or removed it, perhaps with its folder.
+            // The file or its directory was moved or removed.
             _ => {
                 fs::create_dir_all(&self.folder)?;
                 self.reopen()?;
@@ -125,7 +125,7 @@ impl Rotating {
         self.remove_old()
     }
 
-    /// Removes old files that are too many or too old.
+    /// Removes backups beyond the count or age limit.
     fn remove_old(&self) -> io::Result<()> {
         let mut old = Vec::new();
         for entry in fs::read_dir(&self.folder)? {
@@ -135,7 +135,7 @@ impl Rotating {
                 old.push((entry.file_name(), entry.metadata()?.modified()?));
             }
         }
-        // Their names begin alike and go on with the time.
+        // The names sort by timestamp.
         old.sort_unstable_by(|a, b| b.0.cmp(&a.0));
         let now = SystemTime::now();
         for (place, (name, modified)) in old.iter().enumerate() {
@@ -159,7 +159,7 @@ fn path(folder: &Path, name: &str) -> PathBuf {
     folder.join(format!("{name}.log"))
 }
 
-/// Opens a file to add to it; with its device and inode, and its size.
+/// Opens a file for appending and returns it with its device, inode and size.
 fn append(path: &Path) -> io::Result<(File, (u64, u64), u64)> {
     let file = OpenOptions::new().append(true).create(true).mode(0o640).open(path)?;
     let there = file.metadata()?;
@@ -200,7 +200,7 @@ mod tests {
             ]
         );
         assert_eq!(fs::read(folder.path().join("warn.log")).unwrap(), b"12345678\n");
-        // What is there is gone on with.
+        // An existing file is appended to.
         let mut file = Rotating::open(folder.path(), "warn", 30).unwrap();
         file.write(b"more\n", Duration::ZERO).unwrap();
         assert_eq!(fs::read(folder.path().join("warn.log")).unwrap(), b"12345678\nmore\n");

@@ -1,4 +1,4 @@
-//! A log line as v2.2.5 writes it: one JSON object (docs/settings.md#log).
+//! Formats log lines as JSON objects, like v2.2.5 (docs/settings.md#log).
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,7 +13,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::zone;
 
-/// One JSON object per line: level, time, linenum if asked for, msg, then the event's fields.
+/// One JSON object per line: level, time, linenum if enabled, msg, then the event's fields.
 pub(super) struct Json {
     pub(super) line_numbers: bool,
 }
@@ -53,7 +53,7 @@ where
     }
 }
 
-/// The line of a panic, with its newline.
+/// Formats a panic as a newline-terminated log line.
 pub(super) fn panic_line(message: &str, place: &str, stack: &str) -> Vec<u8> {
     let mut line = format!(
         "{{\"level\":\"panic\",\"time\":\"{}\",\"linenum\":{},\"msg\":{},\"stacktrace\":{}}}",
@@ -66,7 +66,7 @@ pub(super) fn panic_line(message: &str, place: &str, stack: &str) -> Vec<u8> {
     line.into_bytes()
 }
 
-/// Since 1970.
+/// The time since the Unix epoch.
 pub(super) fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
@@ -76,7 +76,7 @@ fn component(target: &str) -> &str {
     target.strip_prefix("jindou_").unwrap_or(target)
 }
 
-/// What stands in an event.
+/// The message and fields of an event.
 #[derive(Default)]
 pub(super) struct Fields {
     pub(super) message: String,
@@ -87,7 +87,7 @@ impl Fields {
     fn add(&mut self, field: &Field, value: Value) {
         match (field.name(), value) {
             ("message", Value::String(text)) => self.message = text,
-            // These names are the line's own.
+            // These keys are reserved.
             (name @ ("level" | "time" | "msg" | "linenum"), value) => {
                 self.others.insert(format!("{name}_"), value);
             }
@@ -124,7 +124,7 @@ impl Visit for Fields {
     }
 }
 
-/// A moment as `2026-04-22T15:05:01.000123+08:00`: microseconds, and the offset as a number.
+/// Formats a time as `2026-04-22T15:05:01.000123+08:00`, with microseconds and a numeric offset.
 pub(super) fn rfc3339(time: &ZonedDateTime) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%S%.6f%:z").to_string()
 }

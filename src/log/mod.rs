@@ -1,13 +1,13 @@
-//! The log: JSON objects in the shape of v2.2.5 in files below `logger.dir`, and on stdout the same or, on
-//! a terminal, text (docs/settings.md#log).
+//! Logging: v2.2.5-style JSON in files under `logger.dir` and on stdout, or text on a terminal
+//! (docs/settings.md#log).
 //!
-//! Who logs never waits for a disk or a pipe: a line goes into a bounded queue, and a thread writes it.
-//! What finds the queue full is dropped, counted ([`dropped`]) and told in the log when it moves again.
+//! Logging never blocks on a disk or pipe: lines go through a bounded queue to a writer thread. If
+//! the queue is full, lines are dropped, counted ([`dropped`]) and reported once writing resumes.
 //!
-//! Tokens, keys and message bodies are never logged (G19): hold them in types whose `Debug` hides them
-//! ([`crate::config::Secret`]), and log ids and sizes. What happens per message is `trace`, what happens
-//! per connection or request `debug`; neither is formatted unless the level asks for it. What an operator
-//! watches for, starts and stops above all, has the target [`FOCUS`].
+//! Never log tokens, keys or payloads (G19): keep them in types with a redacting `Debug`
+//! ([`crate::config::Secret`]), and log IDs and sizes. Use `trace` for per-message events and
+//! `debug` for per-connection or per-request events; disabled levels are not formatted. Key
+//! operational events such as startup and shutdown use the target [`FOCUS`].
 
 mod files;
 mod json;
@@ -38,12 +38,12 @@ use json::Json;
 use queue::{Queue, Sink};
 pub use recent::recent;
 
-/// Lines of this target also stand in focus.log.
+/// Events with this target are also written to focus.log.
 pub const FOCUS: &str = "jindou::focus";
-/// Lines of this target, steps of messages, stand in trace.log instead of info.log.
+/// Message traces use this target and go to trace.log instead of info.log.
 pub const TRACE: &str = "jindou::trace";
 
-/// How long the end of the process waits for lines that are still under way.
+/// How long process exit waits for queued lines.
 pub const FLUSH_MAX: Duration = Duration::from_millis(500);
 
 /// The queues of this process.
@@ -53,12 +53,12 @@ static IS_OPENRAFT_MUTE: AtomicBool = AtomicBool::new(false);
 /// Lines that were not written.
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
-/// Starts logging for the whole process: to files, and to stdout if wanted. `RUST_LOG`, in the usual
-/// syntax, replaces the level when set. Where the files cannot be had, stdout is told and has to do.
+/// Initializes logging to files and, optionally, stdout. `RUST_LOG` overrides the level. If the
+/// files cannot be opened, warns and logs only to stdout.
 ///
 /// # Errors
-/// Logging was started before, `RUST_LOG` does not parse, no thread can be started, or there is neither
-/// stdout nor files.
+/// Logging is already initialized, `RUST_LOG` is invalid, a thread cannot be spawned, or no output
+/// is available.
 pub fn start(logging: &Logging, stdout: bool) -> anyhow::Result<()> {
     let mut layers: Vec<Box<dyn Layer<Registry> + Send + Sync>> = Vec::new();
     let mut queues = Vec::new();
@@ -92,7 +92,7 @@ pub fn start(logging: &Logging, stdout: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An error with its causes. Some texts hold their cause already: it is told once.
+/// Formats an error chain, skipping causes that a message already includes.
 pub fn told(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
@@ -103,14 +103,14 @@ pub fn told(error: &anyhow::Error) -> String {
     text
 }
 
-/// The last words of a process, on stderr.
+/// Prints a fatal error to stderr.
 pub fn last_words(error: &anyhow::Error) {
     let front = if systemd::is_journal(2) { systemd::priority(tracing::Level::ERROR) } else { "" };
-    // There may be nobody to tell.
+    // stderr may be closed.
     let _ = writeln!(io::stderr(), "{front}jindou: {}", told(error));
 }
 
-/// Waits until what was logged is written, at most [`FLUSH_MAX`].
+/// Waits up to [`FLUSH_TIMEOUT`] for queued lines to be written.
 pub fn flush() {
     let end = Instant::now() + FLUSH_MAX;
     for queue in QUEUES.get().into_iter().flatten() {
@@ -118,8 +118,8 @@ pub fn flush() {
     }
 }
 
-/// The groups stop. openraft calls it an error when one of its tasks ends before another, which is what a stop is; a
-/// storage that fails is told by the node.
+/// Silences openraft during shutdown, when it logs an error for each task that exits before
+/// another. The node reports storage failures itself.
 pub(crate) fn mute_openraft() {
     IS_OPENRAFT_MUTE.store(true, Ordering::Relaxed);
 }
@@ -152,7 +152,7 @@ fn stdout_layer(
     })
 }
 
-/// Writes times for human eyes.
+/// Formats timestamps in local time.
 struct LocalTime;
 
 impl FormatTime for LocalTime {
@@ -161,7 +161,7 @@ impl FormatTime for LocalTime {
     }
 }
 
-/// Warnings and errors stand in their files whatever the level.
+/// Warnings and errors are written to their files at any level.
 fn files_layer(
     logging: &Logging,
     queue: Queue,
@@ -187,8 +187,9 @@ fn filter(level: Level) -> anyhow::Result<impl Filter<Registry>> {
     Ok(wanted.and(is_heard.with_max_level_hint(LevelFilter::TRACE)))
 }
 
-/// Our crates at the level asked for, libraries at warnings: their debug lines come per I/O. openraft
-/// warns of every frame that a node which is away does not answer; the links say once that it is.
+/// Enables Jindou's crates at `level` and dependencies at `warn`, since they log debug lines per
+/// I/O. openraft is limited to errors: it warns on every frame to an unreachable node, which the
+/// link layer reports once.
 fn directives(level: Level) -> String {
     let (ours, theirs) = match level {
         Level::Debug => ("debug", "warn"),
@@ -199,7 +200,7 @@ fn directives(level: Level) -> String {
     format!("{theirs},openraft=error,{FOCUS}=info,jindou={ours}")
 }
 
-/// Writes panics to panic.log, beside what is done about them anyway.
+/// Writes panics to panic.log after running the existing hook.
 fn log_panics(queue: Queue) {
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
@@ -216,21 +217,20 @@ fn message<'a>(info: &'a PanicHookInfo<'_>) -> &'a str {
     text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or_default()
 }
 
-/// Gives each event's line to the queue of stdout.
+/// Enqueues each line for stdout.
 struct ToStdout {
     queue: Queue,
-    /// Lines begin with their priority.
+    /// Whether to prefix lines with their journald priority.
     is_journal: bool,
 }
 
-/// Gives each event's line to the queue of the files.
+/// Enqueues each line for the log files.
 struct ToFiles(Queue);
 
-/// Takes one line.
+/// The writer for a single line.
 struct Entry {
     queue: Queue,
     places: &'static [Place],
-    /// What stands in front of it.
     front: &'static str,
 }
 

@@ -1,5 +1,5 @@
-//! The way of lines to the thread that writes them. Bounded in lines and bytes: when it is full a line is
-//! dropped and counted, and nobody waits.
+//! A non-blocking queue from loggers to the writer thread, limited in lines and bytes. When it is
+//! full, lines are dropped and counted.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,19 +14,19 @@ use super::files::Place;
 use super::json::{now, rfc3339};
 use crate::zone;
 
-/// Lines that may wait.
+/// Maximum queued lines.
 const LINES_MAX: usize = 8192;
-/// Bytes that may wait.
+/// Maximum queued bytes.
 const SIZE_MAX: usize = 8 << 20;
-/// Bytes that are written at once.
+/// Bytes per write.
 const WRITE_SIZE: usize = 64 << 10;
 
-/// Why lines could not be written, until some queue has told it.
+/// The last write error, until a queue has reported it.
 static FAULT: Mutex<Option<String>> = Mutex::new(None);
 
-/// Where a queue ends.
+/// The output of a queue.
 pub(super) trait Sink: Send + 'static {
-    /// Writes whole lines. What fails is lost.
+    /// Writes complete lines. Failed writes are not retried.
     fn write(&mut self, place: Place, lines: &[u8]) -> io::Result<()>;
 }
 
@@ -38,14 +38,14 @@ pub(super) struct Queue {
 }
 
 enum Item {
-    /// A line and all places where it belongs: there, too, it stands between the same others.
+    /// A line with all its destinations, so that the order is the same in every file.
     Line(&'static [Place], Vec<u8>),
-    /// Told when all before it is written.
+    /// Acknowledged once all earlier lines are written.
     Flush(flume::Sender<()>),
 }
 
 impl Queue {
-    /// Starts the thread that writes to `sink`; it ends with the process.
+    /// Spawns the thread that writes to `sink` until the process exits.
     pub(super) fn start(name: &str, sink: impl Sink) -> io::Result<Self> {
         let (sender, items) = flume::bounded(LINES_MAX);
         let size = Arc::new(AtomicUsize::new(0));
@@ -64,11 +64,11 @@ impl Queue {
         }
     }
 
-    /// Waits until what was pushed is written, but not beyond a moment.
+    /// Waits until queued lines are written or the deadline passes.
     pub(super) fn flush(&self, end: Instant) {
         let (done, waits) = flume::bounded(1);
         if self.sender.send_deadline(Item::Flush(done), end).is_ok() {
-            // After that time the process ends without them.
+            // On timeout, the process exits without the remaining lines.
             let _ = waits.recv_deadline(end);
         }
     }
@@ -77,11 +77,11 @@ impl Queue {
 struct Writer<S> {
     sink: S,
     size: Arc<AtomicUsize>,
-    /// What is written next: lines of one place.
+    /// Buffered lines for one destination.
     lines: Vec<u8>,
-    /// How many they are.
+    /// The number of buffered lines.
     count: u64,
-    /// Dropped lines that the log has been told of.
+    /// The number of dropped lines already reported.
     told: u64,
 }
 
@@ -104,7 +104,7 @@ impl<S: Sink> Writer<S> {
                     }
                     Item::Flush(done) => {
                         self.write(last);
-                        // Who asked may have gone.
+                        // The caller may have timed out.
                         let _ = done.send(());
                     }
                 }
@@ -153,7 +153,7 @@ mod tests {
 
     use super::*;
 
-    /// Writes when it is let, and tells what.
+    /// A sink that blocks until released and reports its writes.
     struct Held {
         waits: flume::Sender<()>,
         go: flume::Receiver<()>,
@@ -177,7 +177,7 @@ mod tests {
         let queue = Queue::start("test", Held { waits, go, written }).unwrap();
         let before = super::super::dropped();
         queue.push(&[Place::Info], b"first\n".to_vec());
-        // While the thread waits for its turn, the queue takes no more than it may.
+        // While the writer is blocked, the queue must stay within its limit.
         waiting.recv().unwrap();
         for _ in 0..4 * LINES_MAX {
             queue.push(&[Place::Info], b"x\n".to_vec());

@@ -1,5 +1,5 @@
-//! The newest kinds of warnings and errors, for the manager's first page. Lines that differ in numbers only
-//! are of one kind.
+//! Recent warnings and errors for the manager's overview page. Messages that differ only in digits
+//! are merged.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -11,15 +11,15 @@ use tracing_subscriber::layer::Context;
 
 use super::json::{self, Fields};
 
-/// Kinds that are remembered.
+/// Maximum number of distinct messages.
 const KINDS_MAX: usize = 20;
-/// Characters of a text that are kept.
+/// Maximum characters per message.
 const TEXT_MAX: usize = 500;
 
-/// The one that was seen last stands last.
+/// Ordered by last occurrence, oldest first.
 static KINDS: Mutex<VecDeque<Warning>> = Mutex::new(VecDeque::new());
 
-/// Notes warnings and errors.
+/// A layer that records warnings and errors.
 pub(super) struct Recent;
 
 impl<S: Subscriber> Layer<S> for Recent {
@@ -53,7 +53,7 @@ fn note(kinds: &mut VecDeque<Warning>, mut failure: Warning) {
     kinds.push_back(failure);
 }
 
-/// The newest first.
+/// Returns the recent warnings, newest first.
 pub fn recent() -> Vec<Warning> {
     KINDS.lock().unwrap_or_else(PoisonError::into_inner).iter().rev().cloned().collect()
 }

@@ -6,14 +6,14 @@ use proptest::{collection::vec, prelude::*, sample::Index};
 
 use super::*;
 
-/// A block of which every byte is known.
+/// An allocation filled with a known byte.
 struct Block {
     at: *mut u8,
     layout: Layout,
     byte: u8,
 }
 
-// SAFETY: it is the only one that has the block.
+// SAFETY: `Block` owns its allocation exclusively.
 unsafe impl Send for Block {}
 
 impl Block {
@@ -34,7 +34,7 @@ impl Block {
 
     fn resize(&mut self, size: usize) {
         let kept = size.min(self.layout.size());
-        // SAFETY: it has had the block with this layout.
+        // SAFETY: the block was allocated with this layout.
         self.at = unsafe { Allocator.realloc(self.at, self.layout, size) };
         self.layout = Layout::from_size_align(size, self.layout.align()).unwrap();
         self.check(kept);
@@ -43,11 +43,11 @@ impl Block {
 
     fn fill(&mut self, byte: u8) {
         self.byte = byte;
-        // SAFETY: `check` has seen the room.
+        // SAFETY: `check` verified the usable size.
         unsafe { self.at.write_bytes(byte, self.layout.size()) };
     }
 
-    /// So many bytes are written.
+    /// Checks the alignment, the usable size and the first `size` bytes, which must be initialized.
     fn check(&self, size: usize) {
         assert_eq!(self.at.addr() % self.layout.align(), 0);
         // SAFETY: the block is mimalloc's, and those bytes were written.
@@ -65,16 +65,16 @@ impl Drop for Block {
         if !thread::panicking() {
             self.check(self.layout.size());
         }
-        // SAFETY: it has had the block with this layout.
+        // SAFETY: the block was allocated with this layout.
         unsafe { Allocator.dealloc(self.at, self.layout) };
     }
 }
 
-/// Frees what this thread keeps of such blocks, and tells how many they were.
+/// Frees this thread's cached blocks of a size and returns their count.
 fn take_kept(size: usize) -> usize {
     let class = Class::of(Layout::from_size_align(size, 1).unwrap()).unwrap();
     let kept = std::iter::from_fn(|| Stack::of(class, Stack::pop));
-    // SAFETY: the blocks were the stack's alone.
+    // SAFETY: the stack owned these blocks exclusively.
     kept.map(|block| unsafe { libmimalloc_sys::mi_free(block.as_ptr().cast()) }).count()
 }
 

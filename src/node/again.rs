@@ -1,4 +1,4 @@
-//! A node with nothing on disk that begins again, with as many slots as the nodes to which it is to belong.
+//! Restarts an empty node with the Raft group count of the cluster that it is joining.
 
 use std::{
     process,
@@ -10,23 +10,23 @@ use super::{
     guard::{Cause, Guard},
 };
 
-/// How a node ended.
+/// Why a node exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// It was told to.
+    /// Shutdown was requested.
     Stopped,
-    /// It is to be started once more, as it was.
+    /// The process must be re-executed with the same arguments.
     ToBeginAgain {
-        /// Whoever started it had SIGHUP ignored.
+        /// Whether SIGHUP was ignored when the process started.
         ignores_hangup: bool,
     },
 }
 
-/// What shards use to end the node for that. Cheap to clone.
+/// A handle with which shards request a restart. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Again {
     slot_count: Arc<OnceLock<u16>>,
-    /// Whether the node was told to stop before it began again; the first word counts.
+    /// Whether a stop request preceded the restart; the first writer wins.
     is_told: Arc<OnceLock<bool>>,
     running: Arc<OnceLock<Running>>,
     guard: Guard,
@@ -37,7 +37,7 @@ impl Again {
         Self { slot_count: Arc::default(), is_told: Arc::default(), running, guard }
     }
 
-    /// Ends the node, if it has begun. Does nothing the second time.
+    /// Shuts the node down for a restart, if it is running. Later calls have no effect.
     pub(super) fn ask(&self, slot_count: u16) {
         let Some(running) = self.running.get() else { return };
         if self.slot_count.set(slot_count).is_ok() {
@@ -49,7 +49,8 @@ impl Again {
         }
     }
 
-    /// The node is told to stop. It does not come to that if it has ended to begin again.
+    /// Records a stop request, which cancels a restart. Exits at once if the restart has already
+    /// begun.
     pub(super) fn tell_stop(&self) {
         if !self.is_told.get_or_init(|| true) {
             crate::log::flush();
@@ -57,7 +58,7 @@ impl Again {
         }
     }
 
-    /// With how many slots the node, which has ended, is to begin again; `None`: it is not to.
+    /// After shutdown, the Raft group count to restart with; `None`: do not restart.
     pub(super) fn slot_count(&self) -> Option<u16> {
         self.slot_count.get().copied().filter(|_| !self.is_told.get_or_init(|| false))
     }

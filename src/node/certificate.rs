@@ -1,5 +1,5 @@
-//! The certificate that clients are shown: read at the start, and again on SIGHUP or when its files have
-//! changed, because certificates are short-lived and a node is not.
+//! The TLS certificate for client connections. It is loaded at startup and reloaded on SIGHUP or a
+//! file change, so renewal needs no restart.
 
 use std::{
     fs, io,
@@ -15,10 +15,10 @@ use jindou_net::{ClientTls, PemFile};
 
 use crate::config::Certificate;
 
-/// How often the files are looked at.
+/// Interval between checks for changed files.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The names in the configuration, and what stands in the files.
+/// The display names and contents of the PEM files.
 struct Texts {
     chain: (String, Vec<u8>),
     key: (String, Vec<u8>),
@@ -43,17 +43,17 @@ impl Texts {
     }
 }
 
-/// Reads the files.
+/// Loads the certificate and key.
 ///
 /// # Errors
-/// Which of them is of no use, and why.
+/// A file is unreadable or invalid; the error names it.
 pub(super) fn read(files: &Certificate) -> anyhow::Result<ClientTls> {
     let texts = Texts::read(files)?;
     Ok(ClientTls::new(texts.chain(), texts.key())?)
 }
 
-/// Replaces the certificate when the files change, and whenever something is sent. What is of no use is
-/// told, and the one in use stays.
+/// Reloads the certificate when its files change or the returned channel is signalled. A failed
+/// reload is logged and keeps the previous certificate.
 pub(super) fn watch(files: Certificate, tls: ClientTls) -> io::Result<flume::Sender<()>> {
     let (sender, told) = flume::unbounded();
     thread::Builder::new().name("certificate".into()).spawn(move || {
@@ -65,7 +65,7 @@ pub(super) fn watch(files: Certificate, tls: ClientTls) -> io::Result<flume::Sen
                 Err(RecvTimeoutError::Disconnected) => return,
             };
             let now = stamps(&files);
-            // Of a pair that is half replaced the other half changes, too.
+            // A half-replaced pair is retried when the second file changes.
             if is_told || now != seen {
                 seen = now;
                 match replace(&files, &tls) {
@@ -85,7 +85,7 @@ fn replace(files: &Certificate, tls: &ClientTls) -> anyhow::Result<()> {
     Ok(tls.replace(texts.chain(), texts.key())?)
 }
 
-/// What tells a file from its successor; `None`: it is not there.
+/// Inode, size and modification time, for detecting changes; `None`: the file is missing.
 pub(super) type Stamp = Option<(u64, u64, Option<SystemTime>)>;
 
 pub(super) fn stamp(path: &Path) -> Stamp {

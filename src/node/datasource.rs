@@ -1,7 +1,7 @@
-//! The datasource (docs/http-api.md#datasource): a back end that knows the system accounts. As in v2.2.5 it is
-//! asked for them once, and what it says holds as long as the process lives; of its other questions
-//! none is ever asked. A thread asks at the start, after pauses, and when a shard is about to refuse a
-//! send: the shard waits for the answer, but not long.
+//! The datasource (docs/http-api.md#datasource): a backend that lists system accounts. As in
+//! v2.2.5, the list is fetched once and kept for the life of the process, and no other datasource
+//! command is used. Until that succeeds, a thread tries at startup, after each backoff, and when a
+//! shard is about to reject a send; the shard waits briefly for the result.
 
 use std::{
     sync::{Arc, OnceLock, atomic::Ordering},
@@ -17,14 +17,14 @@ use ureq::{Agent, tls::TlsConfig};
 use super::{Running, health::NodeHealth, webhook::Backoff};
 use crate::{config::Outside, trust};
 
-/// The question, as v2 writes it.
+/// The request body, as sent by v2.
 const QUESTION: &str = r#"{"cmd":"getSystemUIDs","data":{}}"#;
 const CALL_MAX: Duration = Duration::from_secs(10);
 const RESPONSE_SIZE_MAX: u64 = 4 << 20;
-/// As many system accounts as a cluster may have.
+/// The cluster-wide limit on system accounts.
 const COUNT_MAX: usize = 10_000;
 
-/// What every shard hears of the datasource.
+/// The shards' handle to the datasource thread.
 #[derive(Clone)]
 pub(super) struct Datasource {
     /// By shard.
@@ -48,10 +48,10 @@ enum FetchError {
 }
 
 impl Datasource {
-    /// Asks, if there is a datasource, and goes on asking until it answers.
+    /// Starts fetching, if a datasource is configured, and retries until it succeeds.
     ///
     /// # Errors
-    /// When the system gives no thread.
+    /// The thread cannot be spawned.
     pub(super) fn start(
         outside: &Outside,
         tls: TlsConfig,
@@ -61,13 +61,13 @@ impl Datasource {
     ) -> anyhow::Result<Self> {
         let (shards, answers): (Vec<_>, Vec<_>) =
             (0..shard_count).map(|_| flume::unbounded()).unzip();
-        // One that waits stands for all.
+        // Concurrent requests are coalesced.
         let (questions, asked) = flume::bounded(1);
         if let Some(url) = outside.datasource.clone() {
             let (running, health) = (running.clone(), health.clone());
             let tell = move |systems: Systems| {
                 for shard in &shards {
-                    // A shard that has ended wants to know nothing.
+                    // The shard may have exited.
                     let _ = shard.send(systems.clone());
                 }
                 if let Some(running) = running.get() {
@@ -84,11 +84,11 @@ impl Datasource {
 
     /// [`jindou_core::effect::Effect::FetchSystems`].
     pub(super) fn ask(&self) {
-        // Full: it is about to be asked. Nobody there: it has answered.
+        // Full: a fetch is already pending. Disconnected: the fetch has succeeded.
         let _ = self.questions.try_send(());
     }
 
-    /// Has a shard hear the answer.
+    /// Forwards results to a shard's inbox.
     pub(super) fn listen(&self, handle: &Handle, shard: usize) {
         let Some(answers) = self.answers.get(shard).cloned() else {
             return;
@@ -120,7 +120,7 @@ fn ask_until_answered(
             Err(error) => {
                 health.datasource_failures.fetch_add(1, Ordering::Relaxed);
                 let error = error.to_string();
-                // The same is said once.
+                // Log a repeated error only once.
                 if error != last {
                     tracing::warn!("the datasource is asked again for system accounts: {error}");
                     last = error;
@@ -145,7 +145,7 @@ fn ask(agent: &Agent, url: &str) -> Result<Arc<[Name]>, FetchError> {
     parse(&body)
 }
 
-/// `null` is an empty list, as for Go. Blank uids are nobody's.
+/// `null` is an empty list, as in Go. Blank uids are skipped.
 fn parse(body: &[u8]) -> Result<Arc<[Name]>, FetchError> {
     let uids: Option<Vec<String>> = serde_json::from_slice(body)?;
     let uids = uids.unwrap_or_default();

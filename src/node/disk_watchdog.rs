@@ -9,9 +9,9 @@ use jindou_storage::stall::{self, InFlight};
 use super::health::NodeHealth;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// The disk is stalled once one write has been seen by so many samples.
+/// The disk is stalled once a write has been in flight for this many samples.
 const STALLED_SAMPLES: u32 = 10;
-/// It has recovered after so many samples without a write half that old.
+/// It has recovered after this many samples without a write half that old.
 const RECOVERY_SAMPLES: u32 = 6;
 /// An idle node writes this file, so that it notices a stall before its users do.
 const PROBE_FILE: &str = ".probe";

@@ -1,5 +1,5 @@
-//! Performs the effects of a shard that are not about sockets or rings: proposals go to its
-//! groups, rows and reads to the state lane.
+//! Executes the shard effects that the network driver does not handle: proposals go to the Raft
+//! groups, and writes and reads to the state storage thread.
 
 use std::sync::{Arc, OnceLock};
 
@@ -25,9 +25,9 @@ use super::{
 };
 use crate::log::TRACE;
 
-/// Completions taken in one turn; what is left waits for the next.
+/// Completions handled per turn; the rest wait for the next turn.
 const COMPLETIONS_PER_TURN_MAX: usize = 256;
-/// The largest reply that a congested link takes. Only reads have larger ones.
+/// The largest reply sent on a congested link. Only reads have larger ones.
 const CONGESTED_REPLY_SIZE_MAX: usize = 64 << 10;
 
 pub(super) struct NodeExecutor {
@@ -67,14 +67,14 @@ impl Executor for NodeExecutor {
             Effect::Dispatch(dispatch) => self.webhooks.dispatch(dispatch),
             Effect::FetchSystems => self.datasource.ask(),
             Effect::CheckToken(check) => {
-                // Without keys no shard asks.
+                // Shards emit this effect only if keys are configured.
                 if let Some(jwts) = &self.jwts {
                     jwts.check(*check);
                 }
             }
             Effect::Judge(candidate) => self.hooks.judge(self.shard, *candidate),
             Effect::Trace(step) => trace(&step),
-            // The driver's own.
+            // Handled by the driver.
             Effect::Write { .. }
             | Effect::Close { .. }
             | Effect::Reading { .. }
@@ -94,7 +94,7 @@ impl NodeExecutor {
             // It must not arrive after the log entry that reports the missed message as delivered (G8).
             self.links.fence(to, place);
         }
-        // Without a link it is dropped: the shard hears of every link that goes down.
+        // Without a link the envelope is dropped; the shard is notified of every link failure.
         if let Err(error) = encoded {
             tracing::error!("an envelope for node {} is dropped: {error}", to.0);
         } else if let Err(error @ LinkError::TooLarge { .. }) = sent {
@@ -102,7 +102,8 @@ impl NodeExecutor {
         }
     }
 
-    /// The last group that begins to be served opens the doors of all shards.
+    /// Records a leader. Once all Raft groups are available, wakes the shards to open their client
+    /// listeners.
     fn note_leader(&mut self, slot: SlotId, leader: Option<NodeId>) {
         self.router.learn(slot, leader);
         if let Some(leader) = leader {
@@ -117,7 +118,7 @@ impl NodeExecutor {
     }
 }
 
-/// The id of the API request that an envelope replies to.
+/// The ID of the API request that an envelope replies to.
 fn reply_id(envelope: &Envelope) -> Option<u64> {
     let Envelope::Response { id, response } = envelope else { return None };
     matches!(**response, ShardResponse::Reply(_)).then_some(*id)
@@ -157,7 +158,7 @@ fn trace(step: &Step) {
     );
 }
 
-/// Takes what the lanes have answered. Returns whether something is left.
+/// Handles storage completions. Returns whether more may be pending.
 pub(super) fn drain_completions(
     receiver: &flume::Receiver<Completion>,
     groups: &Groups,
@@ -178,7 +179,7 @@ pub(super) fn drain_completions(
     true
 }
 
-/// What the rules get for a read: whatever went wrong is told, nothing looks empty.
+/// Converts a read result for the core. A failure must never look like an empty result.
 fn rows_of(result: Result<Outcome, StorageError>) -> Rows {
     match result {
         Ok(Outcome::Rows(rows)) => rows,

@@ -1,42 +1,42 @@
-//! How the files that this process may open are shared out. What the storage, other nodes and the log need
-//! is never left to those who connect.
+//! Divides the open file limit, so that client connections cannot exhaust the descriptors needed
+//! for storage, peers and logs.
 
 use jindou_net::Descriptors;
 use jindou_storage::{OPEN_COUNT_MAX, WORK_COUNT_MAX};
 
 /// With a lower limit there is little left for connections.
 const LIMIT_MIN: u64 = 1024;
-/// Of each shard: its write-ahead log, its ring, and what wakes it.
+/// Per shard: the write-ahead log, io_uring instance and wake-up descriptors.
 const PER_SHARD_COUNT: u64 = 8;
-/// Log files, webhooks, the datasource, names that are looked up, /proc.
+/// Log files, webhooks, the datasource, DNS lookups and /proc.
 const OTHER_COUNT: u64 = 48;
-/// Other nodes for whose links there is room, if the configuration names fewer.
+/// Reserve links for at least this many peers.
 const PEER_COUNT_MIN: u64 = 4;
-/// Accepts under way at once per listening socket.
+/// Maximum in-flight accepts per listening socket.
 const ACCEPT_COUNT_MAX: u64 = 16;
 
-/// The shares of a process.
+/// The file descriptor budget of the process.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Files {
     limit: u64,
     /// Tables that the storage keeps open.
     pub(super) open_count: usize,
-    /// Accepts under way at once per listening socket.
+    /// In-flight accepts per listening socket.
     pub(super) accept_count: usize,
-    /// Kept from everybody who connects.
+    /// Reserved for internal use.
     own: u64,
-    /// Kept for links between nodes.
+    /// Reserved for peer links.
     links: u64,
 }
 
 impl Files {
-    /// Shares out `limit` files, of which `socket_count` sockets listen.
+    /// Divides `limit` descriptors, given `socket_count` listening sockets.
     pub(super) fn share(limit: u64, shard_count: u16, socket_count: usize, peers: usize) -> Self {
         let sockets = u64::try_from(socket_count).unwrap_or(u64::MAX).max(1);
         let accepts = (limit / 16 / sockets).clamp(1, ACCEPT_COUNT_MAX);
         let tables = usize::try_from(limit / 8).unwrap_or(usize::MAX).clamp(16, OPEN_COUNT_MAX);
         let storage = u64::try_from(tables + WORK_COUNT_MAX).unwrap_or(u64::MAX);
-        // Each shard dials each of a peer, and is dialled by each.
+        // Each pair of local and remote shards has one link per direction.
         let links_per_peer = 2 * u64::from(shard_count).pow(2);
         let peers = u64::try_from(peers).unwrap_or(u64::MAX).max(PEER_COUNT_MIN);
         Self {
@@ -51,22 +51,22 @@ impl Files {
         }
     }
 
-    /// For connections of clients and back ends.
+    /// The budget for client and backend connections.
     pub(super) fn clients(&self) -> Descriptors {
         self.keep(self.own.saturating_add(self.links))
     }
 
-    /// For connections of other nodes.
+    /// The budget for peer connections.
     pub(super) fn nodes(&self) -> Descriptors {
         self.keep(self.own)
     }
 
-    /// At least half is for connections: a small node on a small machine works, too.
+    /// Reserves at most half, so that a low limit still allows connections.
     fn keep(&self, count: u64) -> Descriptors {
         Descriptors { limit: self.limit, kept: count.min(self.limit / 2) }
     }
 
-    /// Tells the log how many connections there can be, if that is fewer than configured.
+    /// Logs the connection capacity if it is below the configured limit.
     pub(super) fn tell(&self, connection_max: usize) {
         let Descriptors { limit, kept } = self.clients();
         let left = limit - kept;

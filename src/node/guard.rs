@@ -1,5 +1,5 @@
-//! Ends the process when it does not end by itself: a drain takes a bounded time, and so does the
-//! way out after a fault, whatever hangs (a disk above all).
+//! Shutdown watchdog: forces the process to exit if a drain or the shutdown after a fatal error
+//! exceeds its deadline, for example on a hung disk.
 
 use std::{
     io, process,
@@ -8,52 +8,52 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a node that stops gives others to take over what it leads.
+/// Maximum time for leadership transfer during shutdown.
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
-/// After a drain: groups and databases close.
+/// Time for closing Raft groups and databases after the drain.
 const CLOSE_MAX: Duration = Duration::from_millis(500);
-/// From a fault to the end of the process.
+/// Time from a fatal error to process exit.
 const FAULT_MAX: Duration = Duration::from_secs(3);
-/// The same when the storage failed: nothing that waits can be answered well any more, and the other
-/// nodes elect no new leaders as long as this one answers their pings.
+/// Time to exit after a storage failure. Pending requests cannot succeed, and peers do not elect
+/// new leaders while this node still responds to pings.
 const STORAGE_MAX: Duration = Duration::from_millis(100);
 
-/// How a node that is told to stop spends `limits.drainTimeMax`.
+/// The division of `limits.drainTimeMax` among the shutdown phases.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StopTimes {
-    /// Others take over what it leads.
+    /// Time for transferring leadership.
     pub(super) hand_over: Duration,
-    /// What is under way is finished. What is left then is cut off.
+    /// Time for finishing in-flight work, after which it is aborted.
     pub(super) drain: Duration,
 }
 
 impl StopTimes {
-    /// Of that time in all.
+    /// Splits the total timeout.
     pub(super) fn within(all: Duration) -> Self {
         let hand_over = (all / 4).min(HAND_OVER_MAX);
         Self { hand_over, drain: all - hand_over }
     }
 }
 
-/// Watches over the end of the process. Cheap to clone; dropping every handle ends the watch.
+/// Enforces the shutdown deadline. Cheap to clone; dropping every handle stops the watchdog.
 #[derive(Clone, Debug)]
 pub(super) struct Guard {
     sender: mpsc::Sender<Cause>,
 }
 
-/// Why the process is to end.
+/// The reason for a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// It was told to: it hands over, and drains.
+    /// A graceful shutdown: transfer leadership, then drain.
     Told,
-    /// It can't go on.
+    /// An unrecoverable error.
     Fault,
-    /// It can't go on: its storage takes nothing more.
+    /// Storage no longer accepts writes.
     Storage,
 }
 
 impl Guard {
-    /// Starts the watch. `stop_max`: how long a stop may take before what is open is cut off.
+    /// Spawns the watchdog. `stop_max` is the graceful shutdown timeout.
     pub(super) fn start(stop_max: Duration) -> io::Result<Self> {
         let (sender, causes) = mpsc::channel();
         thread::Builder::new().name("guard".into()).spawn(move || {
@@ -69,14 +69,15 @@ impl Guard {
         Ok(Self { sender })
     }
 
-    /// The process is to end: from here on its time is counted.
+    /// Starts the countdown to a forced exit.
     pub(super) fn end(&self, cause: Cause) {
-        // Nobody watches any more when the process ends already.
+        // The watchdog is gone if the process is already exiting.
         let _ = self.sender.send(cause);
     }
 }
 
-/// Waits for a cause, then for its time to pass; gives that time. `None`: everybody has gone.
+/// Waits for a cause and for its timeout to expire, and returns that timeout. `None`: all handles
+/// were dropped.
 fn watch(causes: &mpsc::Receiver<Cause>, told: Duration, fault: Duration) -> Option<Duration> {
     let mut end: Option<(Instant, Duration)> = None;
     loop {
@@ -94,7 +95,7 @@ fn watch(causes: &mpsc::Receiver<Cause>, told: Duration, fault: Duration) -> Opt
             Cause::Storage => STORAGE_MAX.min(fault),
         };
         let at = Instant::now() + time;
-        // A second signal gains no time; a fault in a drain ends it sooner.
+        // A second signal does not extend the deadline; a fatal error can shorten it.
         if end.is_none_or(|(before, _)| at < before) {
             end = Some((at, time));
         }
@@ -119,7 +120,7 @@ mod tests {
         assert!(begin.elapsed() >= SHORT);
     }
 
-    /// Docker kills a process 10 s after it has told it to stop.
+    /// Docker sends SIGKILL 10 s after SIGTERM.
     #[test]
     fn a_stop_ends_within_nine_seconds_whatever_hangs() {
         let all = crate::config::tests::config("", &[]).limits.drain_time_max;
@@ -132,7 +133,7 @@ mod tests {
     #[test]
     fn a_second_signal_gains_no_time() {
         let (sender, causes) = mpsc::channel();
-        // A watch that these hold up ends with them, after ten seconds, and gives `None`.
+        // If these signals extended the deadline, `watch` would return `None` after ten seconds.
         let told = thread::spawn(move || {
             for _ in 0..2_000 {
                 thread::sleep(Duration::from_millis(5));

@@ -1,5 +1,5 @@
-//! What /health and /readyz tell. The only thing that the shards of a node share: who leads what,
-//! as flags, and what became of the node.
+//! Node health for /health and /readyz, shared by all shards: Raft group availability, peer
+//! reachability and fatal errors.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,26 +19,27 @@ use jindou_core::{
 use super::{disk_space::DiskSpace, webhook};
 use crate::{plugins, systemd};
 
-/// How long a slot may be without a leader before it counts against this node: an election is the
-/// cluster's matter, a longer silence means that this node is cut off (docs/health.md).
+/// How long a Raft group may be leaderless before this node is unhealthy. An election is normal; a
+/// longer gap means that the node is isolated (docs/health.md).
 const GRACE_MS: u64 = 3_000;
 /// The groups are polled every few seconds. An older result means that a shard of this node is stuck.
 const POLL_AGE_MAX_MS: u64 = 8_000;
-/// A slot that has never been served or routed.
+/// The Raft group has never been available.
 const NEVER: u64 = 0;
-/// A slot that is served or routed.
+/// The Raft group is served locally or has a reachable leader.
 const NOW: u64 = u64::MAX;
 
 /// The state of this node.
 #[derive(Debug)]
 pub(super) struct NodeHealth {
-    /// By slot, group 0 last: [`NOW`], [`NEVER`], or when its leader was lost, in ms of `origin`.
+    /// Per Raft group, the metadata group last: [`NOW`], [`NEVER`], or when its leader was lost, in
+    /// ms since `origin`.
     slots: Box<[AtomicU64]>,
-    /// By slot, as far as they are on other nodes.
+    /// The leaders that are on other nodes.
     leaders: Mutex<BTreeMap<SlotId, NodeId>>,
-    /// By slot: who led it last.
+    /// The last known leader of each Raft group.
     last_leaders: Mutex<BTreeMap<SlotId, NodeId>>,
-    /// How often that was another node than before.
+    /// The number of observed leader changes.
     leader_changes: AtomicU64,
     /// Other nodes whose links are up.
     reached: Mutex<BTreeSet<NodeId>>,
@@ -48,27 +49,27 @@ pub(super) struct NodeHealth {
     disk_stalled: AtomicBool,
     origin: Instant,
     draining: AtomicBool,
-    /// What a node that starts waits for.
+    /// The condition that startup is waiting for.
     waiting: RwLock<Option<String>>,
-    /// What must come back before writes are taken again, and since when, in ms of `origin`.
+    /// The nodes needed before writes can resume, and since when, in ms since `origin`.
     missing: RwLock<Option<(String, u64)>>,
-    /// What nodes say that belong to another cluster than this one: a node for which it waits may be among them.
+    /// Rejections from peers that belong to another cluster, which may explain a missing node.
     strangers: Mutex<BTreeMap<NodeId, String>>,
-    /// The first error of a disk or a shard. Final.
+    /// The first fatal storage or shard error; never cleared.
     fault: OnceLock<String>,
     /// Bytes of the data directory, as last counted.
     pub(super) disk_size: AtomicU64,
-    /// Its file system, and what is free of it.
+    /// Total and free bytes of its file system.
     pub(super) volume_size: AtomicU64,
     pub(super) volume_free: AtomicU64,
     pub(super) disk_space: DiskSpace,
-    /// Open files, as last counted where the kernel does not tell.
+    /// The last count of open files, for kernels that do not report it.
     pub(super) open_files: AtomicU64,
     pub(super) webhooks: webhook::Figures,
     pub(super) plugins: Arc<plugins::Figures>,
-    /// Calls of a hook that have given no verdict.
+    /// Hook requests that returned no verdict.
     pub(super) hook_failures: Arc<AtomicU64>,
-    /// Questions that the datasource has not answered.
+    /// Failed datasource requests.
     pub(super) datasource_failures: AtomicU64,
     pub(super) io_uring: bool,
     pub(super) started_ms: i64,
@@ -115,7 +116,8 @@ impl NodeHealth {
         u64::try_from(self.origin.elapsed().as_millis()).unwrap_or(NOW - 1).max(NEVER + 1)
     }
 
-    /// Who leads a slot is known: this node (`None`) that serves it or not yet, or another one.
+    /// Records a Raft group's leader: the remote node `elsewhere`, or else whether this node
+    /// `serves` the group.
     pub(super) fn set_leader(&self, slot: SlotId, elsewhere: Option<NodeId>, serves: bool) {
         let mut leaders = lock(&self.leaders);
         match elsewhere {
@@ -130,7 +132,7 @@ impl NodeHealth {
         }
     }
 
-    /// A node leads a slot: the first one that is seen, or another, or the same in a new term.
+    /// Records a leader and counts a change if it differs from the previous one.
     pub(super) fn note_leader(&self, slot: SlotId, leader: NodeId) {
         let before = lock(&self.last_leaders).insert(slot, leader);
         if before.is_some_and(|before| before != leader) {
@@ -138,17 +140,17 @@ impl NodeHealth {
         }
     }
 
-    /// How often another node was seen to lead a slot than before.
+    /// The number of observed leader changes.
     pub(super) fn leader_changes(&self) -> u64 {
         self.leader_changes.load(Ordering::Relaxed)
     }
 
-    /// Another node says that it belongs to another cluster.
+    /// Records that a peer belongs to another cluster.
     pub(super) fn note_stranger(&self, node: NodeId, text: String) {
         lock(&self.strangers).insert(node, text);
     }
 
-    /// Another node is reached, or is not any more.
+    /// Updates a peer's reachability.
     pub(super) fn set_reached(&self, node: NodeId, reached: bool) {
         if reached {
             lock(&self.strangers).remove(&node);
@@ -172,7 +174,7 @@ impl NodeHealth {
         if served {
             place.store(NOW, Ordering::Release);
         } else {
-            // Only the first loss counts; a slot that never was served stays so.
+            // Keep the time of the first loss; a group that was never available stays `NEVER`.
             let lost_at = self.now_ms();
             let _ = place.compare_exchange(NOW, lost_at, Ordering::AcqRel, Ordering::Relaxed);
         }
@@ -234,17 +236,17 @@ impl NodeHealth {
         self.disk_stalled.load(Ordering::Relaxed)
     }
 
-    /// The node is told to stop.
+    /// Marks the node as shutting down.
     pub(super) fn set_draining(&self) {
         self.draining.store(true, Ordering::Release);
     }
 
-    /// Whether it was.
+    /// Whether the node is shutting down.
     pub(super) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
     }
 
-    /// What the node waits for before it serves; `None`: nothing. Told once in the log.
+    /// Sets or clears the condition that startup is waiting for, logging each new one.
     pub(super) fn set_waiting(&self, text: Option<String>) {
         let mut waiting = self.waiting.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(text) = text.as_ref().filter(|text| waiting.as_ref() != Some(text)) {
@@ -254,7 +256,7 @@ impl NodeHealth {
         *waiting = text;
     }
 
-    /// What must come back before writes are taken again; `None`: nothing. Told in the log when it changes.
+    /// Sets or clears the description of the nodes needed for writes, logging changes.
     pub(super) fn set_missing(&self, text: Option<String>) {
         let mut missing = self.missing.write().unwrap_or_else(PoisonError::into_inner);
         match (text, missing.as_mut()) {
@@ -272,18 +274,18 @@ impl NodeHealth {
         }
     }
 
-    /// Notes that this node can't go on.
+    /// Records a fatal error.
     pub(super) fn set_fault(&self, text: String) {
-        // The first error stays: later ones follow from it.
+        // Keep the first error; later ones are consequences.
         let _ = self.fault.set(text);
     }
 
-    /// Why this node can't go on, if so.
+    /// The fatal error, if any.
     pub(super) fn fault(&self) -> Option<&str> {
         self.fault.get().map(String::as_str)
     }
 
-    /// Whether every slot is served here or routed, and nothing speaks against it.
+    /// Whether every Raft group is available and the node is neither draining nor failed.
     pub(super) fn is_ready(&self) -> bool {
         self.slots.iter().all(|slot| slot.load(Ordering::Acquire) == NOW)
             && !self.is_draining()
@@ -344,7 +346,7 @@ impl NodeHealth {
     }
 }
 
-/// A poisoned lock holds what it held: nothing in here panics half-way.
+/// Ignores poisoning: no update here can panic midway.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! The HTTP API on a shard: requests of the net crate in the words of the api crate.
+//! Serves the HTTP API on a shard, adapting the net crate's requests to the api crate.
 
 use std::{
     cell::RefCell,
@@ -35,16 +35,16 @@ use super::{
     testers::Testers,
 };
 
-/// What the API asks of the shard that accepted its connection.
+/// The API's interface to the shard that accepted the connection.
 pub(super) struct ShardNode {
     pub(super) handle: Handle,
     pub(super) operator: Operator,
     pub(super) facts: Facts,
-    /// A generator of client numbers that the back end left out; seeded by the system.
+    /// Generates a `client_msg_no` when the backend omits it; seeded by the OS.
     pub(super) random: RefCell<process::Random>,
 }
 
-/// What every thread of the node may read.
+/// Node state that any thread may read.
 #[derive(Clone)]
 pub(super) struct Facts {
     pub(super) slots: Slots,
@@ -280,14 +280,14 @@ fn io(counters: &Counters) -> Io {
     }
 }
 
-/// Which port a request came to.
+/// The listener that received a request.
 #[derive(Clone, Copy)]
 pub(super) enum Door {
-    /// The business API.
+    /// The backend API.
     Api,
     /// The manager port, with `/metrics`.
     Manager,
-    /// `/metrics` alone.
+    /// The dedicated `/metrics` listener.
     Metrics,
     /// The chat demo.
     Demo,
@@ -314,7 +314,7 @@ impl HttpService for Service {
                 Door::Demo => Err(api.handle_demo(&head)),
             };
             let response = match judged {
-                // What is rare is boxed: this future is copied for each request.
+                // Box the rare paths, because this future is moved for every request.
                 Ok(judged) if judged.file().is_some() => {
                     Box::pin(large.answer_file(judged, &mut body)).await
                 }

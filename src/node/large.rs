@@ -1,5 +1,5 @@
-//! Calls of the HTTP API with large bodies are answered by a thread beside the shard: its clients and slots do not wait
-//! while megabytes are read, sorted and written. What such a call asks, the shard answers like any other question.
+//! Handles HTTP API requests with large bodies on a worker thread, so that parsing and encoding
+//! megabytes does not stall the shard. The worker forwards node operations to its shard.
 
 use std::{
     cell::{OnceCell, RefCell},
@@ -32,17 +32,17 @@ use jindou_net::{Clock, Handle, HttpBody, LocalBoxFuture, ShardWaker, work_besid
 use super::{cluster, http::Facts, process, shard};
 use crate::memory;
 
-/// A call with a larger body is a large one.
+/// Requests with a larger body go to the worker.
 pub(super) const LARGE_SIZE: usize = 64 << 10;
-/// How often the thread gives back memory that it has freed.
+/// Interval at which the worker releases unused memory.
 const GIVE_BACK_TIME: Duration = Duration::from_secs(10);
 
 type BorrowedFuture<'a, T> = futures::future::LocalBoxFuture<'a, T>;
 
-/// Something that the shard does for a large call.
+/// An operation that the shard runs for the worker.
 type Errand = Box<dyn FnOnce(Rc<Api>) -> LocalBoxFuture<()> + Send>;
 
-/// A shard's way to its thread for large calls, which begins with the first of them. Cheap to clone.
+/// A shard's handle to its worker, which is spawned on first use. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct LargeCalls(Rc<Parts>);
 
@@ -53,18 +53,18 @@ struct Parts {
     handle: Handle,
     facts: Facts,
     cluster: Arc<Common>,
-    /// `None`: the system gives no thread.
+    /// `None` if the worker could not be spawned.
     orders: OnceCell<Option<flume::Sender<Order>>>,
 }
 
-/// What the thread is to do.
+/// A command for the worker.
 enum Order {
     Serve { judged: Box<Judged>, body: Bytes, response: flume::Sender<HttpResponse> },
     GiveBack,
 }
 
 impl LargeCalls {
-    /// For this shard, whose API answers small calls.
+    /// Creates the handle for a shard whose `api` serves the small requests.
     pub(super) fn new(handle: &Handle, api: &Rc<Api>, facts: Facts, parts: &shard::Parts) -> Self {
         Self(Rc::new(Parts {
             api: api.clone(),
@@ -77,7 +77,7 @@ impl LargeCalls {
         }))
     }
 
-    /// Answers a call that may pass.
+    /// Handles an authorized request.
     pub(super) async fn answer(&self, judged: Judged, body: Bytes) -> HttpResponse {
         let Some(orders) = self.0.orders.get_or_init(|| self.start()) else {
             return self.0.api.answer(judged, body).await;
@@ -88,7 +88,7 @@ impl LargeCalls {
         response.unwrap_or_else(|_| HttpResponse::empty(StatusCode::INTERNAL_SERVER_ERROR))
     }
 
-    /// Answers a call whose body is a plugin: that goes to disk while it comes.
+    /// Handles a plugin upload, streaming its body to disk.
     pub(super) async fn answer_file(
         &self,
         mut judged: Judged,
@@ -126,7 +126,8 @@ impl LargeCalls {
 }
 
 impl Parts {
-    /// Has the shard do what large calls ask. Before the first of them it looks for nothing.
+    /// Registers the task queue with the shard. This is deferred so that shards without large
+    /// requests do not poll it.
     fn beside(&self) -> Beside {
         let (errands, given) = flume::unbounded::<Errand>();
         let source = Rc::downgrade(&self.api);
@@ -148,14 +149,14 @@ impl Parts {
     }
 }
 
-/// Answers calls until the shard has ended.
+/// Handles requests until the shard exits.
 fn serve(api: &Api, orders: flume::Receiver<Order>) {
     let obey = async |order: Order| match order {
         Order::GiveBack => memory::give_back(),
-        // Who asked may be gone.
+        // The client may have disconnected.
         Order::Serve { response, .. } if response.is_disconnected() => {}
         Order::Serve { judged, body, response } => {
-            // A fault in one call is no other's.
+            // A panic in one request must not affect the others.
             let served = AssertUnwindSafe(api.answer(*judged, body)).catch_unwind().await;
             if let Ok(served) = served {
                 let _ = response.send(served);
@@ -165,7 +166,7 @@ fn serve(api: &Api, orders: flume::Receiver<Order>) {
     block_on(orders.into_stream().for_each_concurrent(None, obey));
 }
 
-/// What leads from the thread to its shard.
+/// The worker's handle to its shard.
 struct Beside {
     errands: flume::Sender<Errand>,
     waker: ShardWaker,
@@ -175,7 +176,7 @@ struct Beside {
 }
 
 impl Beside {
-    /// Has the shard do something; `None`: it has ended.
+    /// Runs a task on the shard; `None` if the shard has exited.
     async fn at_shard<T: Send + 'static>(
         &self,
         errand: impl AsyncFnOnce(&dyn Node) -> T + Send + 'static,
@@ -183,7 +184,7 @@ impl Beside {
         let (answer, answered) = flume::bounded(1);
         let errand: Errand = Box::new(move |api| {
             Box::pin(async move {
-                // The call may have been given up.
+                // The request may have been cancelled.
                 let _ = answer.send(errand(api.node()).await);
             })
         });
@@ -192,7 +193,7 @@ impl Beside {
         answered.into_recv_async().await.ok()
     }
 
-    /// The same for what has a text for the operator when it fails.
+    /// Like [`Self::run`], for tasks that fail with a message for the operator.
     async fn ask_shard<T: Send + 'static>(
         &self,
         errand: impl AsyncFnOnce(&dyn Node) -> Result<T, String> + Send + 'static,
@@ -201,7 +202,7 @@ impl Beside {
     }
 }
 
-/// What the API asks on that thread.
+/// The API's node interface on the worker thread.
 struct LargeNode {
     beside: Beside,
     random: RefCell<process::Random>,
@@ -222,7 +223,7 @@ impl Node for LargeNode {
         })
     }
 
-    /// Lets other large calls go on.
+    /// Yields to other large requests.
     fn pause(&self) -> BorrowedFuture<'_, ()> {
         let mut has_paused = false;
         Box::pin(poll_fn(move |context| {

@@ -1,5 +1,5 @@
-//! The sockets that a node listens on, bound before anything else is opened: a port that is taken
-//! fails the start at once.
+//! The node's listening sockets. They are bound first, so that a port conflict fails startup
+//! immediately.
 
 use std::{
     io,
@@ -16,7 +16,7 @@ use crate::config::{Listen, ListenAddr};
 /// One socket for each shard.
 type Sockets = Vec<TcpListener>;
 
-/// By listener, the sockets of each of its addresses; none where it is switched off.
+/// For each listener, the sockets of each of its addresses; empty if disabled.
 pub(super) struct Listeners {
     pub(super) tcp: Vec<Sockets>,
     pub(super) ws: Vec<Sockets>,
@@ -29,10 +29,10 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    /// Binds every port that clients, back ends and other nodes use.
+    /// Binds all ports for clients, backends and peers.
     ///
     /// # Errors
-    /// Names the key and the address that can't be had.
+    /// An address cannot be bound; the error names it and its setting.
     pub(super) fn bind(listen: &Listen, shard_count: u16) -> anyhow::Result<Self> {
         let all = |key: &str, address: &ListenAddr| bind_all(key, address, shard_count);
         let if_on = |key: &str, address: &Option<ListenAddr>| {
@@ -50,14 +50,14 @@ impl Listeners {
         })
     }
 
-    /// How many sockets there are.
+    /// The total number of sockets.
     pub(super) fn count(&self) -> usize {
         let Self { tcp, ws, wss, http, manager, metrics, demo, cluster } = self;
         let doors = [tcp, ws, wss, http, manager, metrics, demo, cluster];
         doors.into_iter().flatten().map(Vec::len).sum()
     }
 
-    /// Where the API is served: to back ends, and to managers.
+    /// The ports of the backend API and the manager.
     pub(super) fn api_ports(&self) -> Vec<u16> {
         let sockets = self.http.iter().chain(&self.manager).filter_map(|sockets| sockets.first());
         sockets.filter_map(|socket| Some(socket.local_addr().ok()?.port())).collect()
@@ -73,8 +73,8 @@ impl Listeners {
     }
 }
 
-/// Binds every address that a setting stands for. A machine without one of the two families has the
-/// others.
+/// Binds every address that a setting resolves to, skipping those unavailable on this machine, such
+/// as IPv6.
 fn bind_all(key: &str, address: &ListenAddr, shard_count: u16) -> anyhow::Result<Vec<Sockets>> {
     let resolved = address.resolve().with_context(|| format!("{key}: {address} is no address"))?;
     let (mut bound, mut missing) = (Vec::new(), None);

@@ -1,4 +1,4 @@
-//! A node: configuration → wiring → run → drain.
+//! Node lifecycle: wires the components from the configuration, runs them and shuts them down.
 
 mod again;
 mod certificate;
@@ -63,11 +63,11 @@ use crate::config::{Config, Role, Tls};
 use crate::log::FOCUS;
 use crate::{memory, systemd, trust};
 
-/// Runs a node until it is told to stop, or has to begin again. Returns after a clean drain. `serving` is called once, when
-/// all shards accept clients.
+/// Runs a node until it is stopped or must restart, and returns after a clean drain. Calls
+/// `serving` once all shards accept clients.
 ///
 /// # Errors
-/// What keeps the node from starting, or ended it. Nothing that was acknowledged is lost.
+/// Startup failed, or a fatal error stopped the node. No acknowledged write is lost.
 pub fn run(
     config: &Config,
     signals: &Signals,
@@ -87,7 +87,7 @@ pub fn run(
         jindou_net::raise_open_files().context("the limit of open files cannot be raised")?;
     let tls = config.listen.certificate.as_ref().map(certificate::read).transpose()?;
     let trusted = trust::tls(config.outside.ca_file.as_deref())?;
-    // Bound before anything is opened: a port that is taken fails the start at once.
+    // Bind first, so that a port conflict fails before storage is opened.
     let listeners = Arc::new(Listeners::bind(&config.listen, shard_count)?);
     let called = listeners.api_ports();
     let peers = config.cluster.init_nodes.len();
@@ -178,10 +178,10 @@ pub fn run(
     cluster.mailboxes.open(wakers.clone());
     let stop = shards.stop();
     let counters = shards.counters().to_vec();
-    // A group may have begun to serve before there was anybody to wake.
+    // A Raft group may have become ready before the wakers existed.
     running.get_or_init(|| Running { wakers, stop: stop.clone(), counters }).wake();
     if health.fault().is_some() {
-        // The storage failed before it could tell the shards.
+        // Storage failed before it could stop the shards.
         stop.drain();
     }
     tracing::info!(
@@ -214,7 +214,7 @@ pub fn run(
     }
 }
 
-/// How sockets are driven, which the log is told.
+/// Probes for the network I/O driver and logs the choice.
 fn choose_driver(config: &Config, shard_count: u16) -> anyhow::Result<Probe> {
     let driver = probe(settings::driver(config), shard_count)?;
     match &driver.reason {
@@ -231,7 +231,7 @@ fn choose_driver(config: &Config, shard_count: u16) -> anyhow::Result<Probe> {
     Ok(driver)
 }
 
-/// Has signals drain the node, and read a new certificate.
+/// Installs the signal handlers for draining and certificate reload.
 fn heed(
     signals: &Signals,
     config: &Config,
@@ -253,7 +253,8 @@ fn heed(
     Ok(())
 }
 
-/// Waits on a thread until every shard has said that it accepts clients, and the health monitor has confirmed all groups.
+/// Spawns a thread that calls `serving` once every shard accepts clients and the health monitor has
+/// confirmed all Raft groups.
 fn tell_serving(
     shard_count: u16,
     serving: Box<dyn FnOnce() + Send>,
@@ -269,7 +270,7 @@ fn tell_serving(
     Ok(sender)
 }
 
-/// What lanes and routes need of the shards, which start after them.
+/// Handles to the running shards, for components that start before them.
 pub(crate) struct Running {
     wakers: Vec<ShardWaker>,
     stop: Stop,
@@ -285,8 +286,8 @@ impl Running {
     }
 }
 
-/// Opens the data directory. What becomes durable is told to every shard; a database that fails
-/// stops the node, and nothing is acknowledged any more.
+/// Opens the data directory and forwards sync notifications to every shard. A storage failure stops
+/// the node, and no further write is acknowledged.
 fn open_storage(
     config: &Config,
     slots: Slots,
@@ -311,7 +312,7 @@ fn open_storage(
         let running = running.clone();
         move |moved: &[(SlotId, LogId)]| {
             for sender in &senders {
-                // A shard that has ended wants to know nothing.
+                // The shard may have exited.
                 let _ = sender.send(moved.to_vec());
             }
             if let Some(running) = running.get() {

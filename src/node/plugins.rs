@@ -1,5 +1,5 @@
-//! Plugins as the rest of the node sees them (docs/plugins.md): back ends ask what they are and call them, shards are
-//! told what they want to judge and to hear, and what they ask is done.
+//! Connects the plugin host to the node (docs/plugins.md): serves the plugin API routes, notifies
+//! shards of plugin subscriptions, and executes plugin requests.
 
 mod calls;
 mod errands;
@@ -37,7 +37,7 @@ use crate::{
     },
 };
 
-/// The plugins of this node, if it can have any. Cheap to clone.
+/// The node's plugin service, which may have failed to start. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Host {
     plugins: Result<Plugins, String>,
@@ -45,7 +45,7 @@ pub(super) struct Host {
     uploads: Arc<Uploads>,
 }
 
-/// What plugins ask of the server, and who hears that they come and go.
+/// Handles plugin requests and lifecycle changes.
 #[derive(Clone)]
 struct Desk {
     streams: Streams,
@@ -53,7 +53,7 @@ struct Desk {
     errands: Errands,
     hooks: Hooks,
     webhooks: Webhooks,
-    /// Held until the shards are told: of two changes they hear the later one last.
+    /// Held while notifying shards, so that they receive concurrent updates in order.
     telling: Arc<Mutex<()>>,
 }
 
@@ -68,7 +68,7 @@ impl Server for Desk {
                     (call.answer)(said);
                 };
                 if waits_for_plugins {
-                    // They may ask something meanwhile.
+                    // Free the scheduler: the target plugin may make its own requests meanwhile.
                     drop(Runtime::spawn(serving));
                 } else {
                     serving.await;
@@ -89,7 +89,7 @@ impl Server for Desk {
 }
 
 impl Host {
-    /// Looks for plugins. A node whose folder can't be used serves without any.
+    /// Starts the plugin host. If its directory is unusable, the node runs without plugins.
     pub(super) fn start(
         config: &Config,
         (hooks, webhooks): (&Hooks, &Webhooks),
@@ -127,31 +127,31 @@ impl Host {
         Self { plugins, errands, uploads }
     }
 
-    /// Has a shard do what plugins ask.
+    /// Makes a shard execute plugin requests.
     pub(super) fn listen(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
         self.errands.listen(handle, shard, api);
     }
 
-    /// Ends them all.
+    /// Stops all plugins.
     pub(super) fn close(&self) {
         if let Ok(plugins) = &self.plugins {
             plugins.close();
         }
     }
 
-    /// What a back end wants to know or to change. Files are written, so no shard does it.
+    /// Handles a plugin management request on a separate thread, since it may write files.
     pub(super) async fn answer(self, ask: PluginAsk) -> Result<PluginReply, String> {
         let plugins = self.plugins?;
         let (answer, answered) = flume::bounded(1);
         let answering = thread::Builder::new().name("plugin-ask".into()).spawn(move || {
-            // Who asked may be gone.
+            // The request may have been cancelled.
             let _ = answer.send(reply(&plugins, ask));
         });
         answering.map_err(|error| error.to_string())?;
         answered.into_recv_async().await.unwrap_or_else(|_| Err("there is no answer".to_owned()))
     }
 
-    /// Has a plugin answer an HTTP request.
+    /// Forwards an HTTP request to a plugin.
     pub(super) async fn call(self, no: String, call: PluginCall) -> PluginAnswer {
         let plugins = self.plugins.map_err(|_| PluginFault::Unknown)?;
         match plugins.is_there(&no) {
@@ -168,7 +168,7 @@ impl Host {
         };
         let (answer, answered) = flume::bounded(1);
         let answer = Box::new(move |said| {
-            // Who asked may be gone.
+            // The request may have been cancelled.
             let _ = answer.send(said);
         });
         let body = request.encode_to_vec().into();
@@ -199,7 +199,7 @@ fn read_response(said: Result<Bytes, AskError>) -> PluginAnswer {
     Ok((status, headers.into_iter().collect(), body))
 }
 
-/// The first value of each header, by the name that Go gives it: plugins look for that.
+/// The first value of each header, under the Go canonical name that plugins expect.
 fn go_headers(headers: &HeaderMap) -> HashMap<String, String> {
     let names = headers.keys().filter(|name| **name != HOST);
     names
@@ -227,7 +227,7 @@ fn reply(plugins: &Plugins, ask: PluginAsk) -> Result<PluginReply, String> {
         PluginAsk::Configure { no, config } => {
             known(plugins.configure(&no, config).map_err(|error| error.to_string())?)
         }
-        // Another way leads there.
+        // Handled by `PluginService::call`.
         PluginAsk::Call { .. } => PluginReply::Unknown,
         PluginAsk::Uninstall { no } => {
             known(plugins.uninstall(&no).map_err(|error| error.to_string())?)

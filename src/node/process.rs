@@ -1,4 +1,4 @@
-//! Figures of this process, from /proc, and its dice.
+//! Process metrics from /proc, disk usage monitoring and random seeds.
 
 use std::{
     collections::hash_map::RandomState,
@@ -21,13 +21,13 @@ use crate::plugins;
 
 /// Clock ticks per second of /proc (USER_HZ, fixed at 100 on Linux).
 const TICKS_PER_SECOND: u64 = 100;
-/// How often the data directory is counted.
+/// Interval between measurements of the data directory.
 const DISK_INTERVAL: Duration = Duration::from_secs(15);
 
-/// From here on the disk counts as nearly full.
+/// The usage at which the disk is reported as nearly full.
 const FULL_PERCENT: u64 = 90;
 
-/// Numbers that nobody guesses and that do not come twice: for client numbers, not for keys.
+/// A generator of unpredictable, unique `client_msg_no` values. Not for cryptographic keys.
 pub(super) struct Random {
     state: RandomState,
     count: u64,
@@ -49,17 +49,17 @@ impl Random {
     }
 }
 
-/// 32 bytes from the system, for what must not be guessed.
+/// Reads 32 cryptographically secure bytes from the OS.
 pub(super) fn seed() -> io::Result<[u8; 32]> {
     let mut seed = [0; 32];
     io::Read::read_exact(&mut fs::File::open("/dev/urandom")?, &mut seed)?;
     Ok(seed)
 }
 
-/// CPU time at the last look, for the percentage.
+/// The previous CPU sample, for computing the percentage.
 static LAST: Mutex<Option<(Instant, f64, f64)>> = Mutex::new(None);
 
-/// What /varz and /metrics show. A figure that can't be read is 0.
+/// Collects the process metrics for /varz and /metrics. Unreadable values are 0.
 pub(super) fn read(health: &NodeHealth) -> Process {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let resident_size = status_number(&status, "VmRSS:").saturating_mul(1024);
@@ -104,25 +104,25 @@ fn plugin_figures(figures: &plugins::Figures) -> PluginFigures {
     }
 }
 
-/// Where the kernel lists the open files. With many connections the list is long: no shard may read it.
+/// The list of open files. It grows with the connection count, so shards must not read it.
 const OPEN_FILES: &str = "/proc/self/fd";
 
-/// How many files are open, as the size of their list: 0 before Linux 6.2.
+/// The open file count, which the kernel reports as the directory size; 0 before Linux 6.2.
 fn told_files() -> u64 {
     fs::metadata(OPEN_FILES).map_or(0, |list| list.len())
 }
 
-/// As the kernel tells, or else as last counted.
+/// The kernel's count if available, otherwise the last scan.
 fn open_files(told: u64, health: &NodeHealth) -> u64 {
     if told > 0 { told } else { health.open_files.load(Ordering::Relaxed) }
 }
 
-/// Reads the list.
+/// Counts open files by scanning the directory.
 fn count_files() -> u64 {
     fs::read_dir(OPEN_FILES).map_or(0, |list| list.count() as u64)
 }
 
-/// The number behind a name of /proc/self/status.
+/// Parses a numeric field of /proc/self/status.
 fn status_number(status: &str, name: &str) -> u64 {
     let rest = status.lines().find_map(|line| line.strip_prefix(name));
     rest.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
@@ -130,14 +130,14 @@ fn status_number(status: &str, name: &str) -> u64 {
 
 /// User and system time of /proc/self/stat.
 fn cpu_seconds(stat: &str) -> f64 {
-    // The name in brackets may hold anything; fields are counted behind it.
+    // The process name may contain anything, so count fields after its closing parenthesis.
     let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
     let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
     Duration::from_millis(ticks.saturating_mul(1000 / TICKS_PER_SECOND)).as_secs_f64()
 }
 
-/// Counts the bytes of the data directory, and what is left of its file system, from time to time, on a thread of its
-/// own: a disk that hangs must not hold up a shard. Open files, too, where the kernel does not tell their number.
+/// Periodically measures the data directory, free space and, on older kernels, open files. Uses a
+/// thread so that a hung disk cannot block a shard.
 pub(super) fn count_disk(path: PathBuf, health: Arc<NodeHealth>) -> io::Result<()> {
     thread::Builder::new().name("disk-size".into()).spawn(move || {
         let mut is_told = false;
@@ -155,7 +155,7 @@ pub(super) fn count_disk(path: PathBuf, health: Arc<NodeHealth>) -> io::Result<(
     Ok(())
 }
 
-/// Tells once when the disk is nearly full, and again after there was room.
+/// Warns once each time the disk becomes nearly full. Returns whether it is.
 fn tell_if_full(volume: Volume, path: &Path, is_told: bool) -> bool {
     let free_percent = volume.free.saturating_mul(100) / volume.size.max(1);
     let used_percent = 100 - free_percent.min(100);
@@ -166,7 +166,7 @@ fn tell_if_full(volume: Volume, path: &Path, is_told: bool) -> bool {
     used_percent >= FULL_PERCENT
 }
 
-/// Bytes that the files below a directory take on disk. What goes away meanwhile counts 0.
+/// The disk usage of a directory tree. Files deleted during the scan count as 0.
 fn disk_size(path: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(path) else { return 0 };
     entries

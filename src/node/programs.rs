@@ -1,5 +1,5 @@
-//! Whose programs call from this machine. To the node a gateway here looks like an operator's own `jindou cluster`, and the
-//! kernel knows the user behind each socket: gateways have one of their own.
+//! Authenticates local callers by the Unix user that owns their socket. By address, a local reverse
+//! proxy looks the same as an operator's `jindou cluster`, but it runs as a different user.
 
 use std::{
     fs::File,
@@ -13,10 +13,10 @@ use nix::unistd::geteuid;
 
 /// Sockets of this network namespace, by family.
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
-/// Callers that may wait for an answer; more are taken for strangers.
+/// Maximum queued lookups; further callers are treated as unauthenticated.
 const WAITING_MAX: usize = 1_024;
 
-/// The way to the thread that looks: the tables are long where many clients are connected. Cheap to clone.
+/// The handle to the lookup thread; the socket tables are long on a busy node. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Programs(flume::Sender<Question>);
 
@@ -26,15 +26,15 @@ struct Question {
 }
 
 impl Programs {
-    /// Begins to answer. `ports`: where the node is called.
+    /// Spawns the lookup thread. `ports` are the node's API ports.
     ///
     /// # Errors
-    /// When the system gives no thread.
+    /// The thread cannot be spawned.
     pub(super) fn start(ports: Vec<u16>) -> anyhow::Result<Self> {
         let (questions, asked) = flume::bounded::<Question>(WAITING_MAX);
         let look = move || {
             for Question { peer, answer } in asked {
-                // Who is gone needs no answer.
+                // The request may have been cancelled.
                 let _ = answer.send(belongs_to_operator(peer, &ports));
             }
         };
@@ -45,7 +45,7 @@ impl Programs {
         Ok(Self(questions))
     }
 
-    /// Whether the other end of a connection is a program of root, or of the user that the node runs as.
+    /// Whether the peer socket belongs to root or to the node's user.
     pub(super) async fn is_operators(&self, peer: SocketAddr) -> bool {
         let (answer, answered) = flume::bounded(1);
         self.0.try_send(Question { peer, answer }).is_ok()
@@ -64,15 +64,15 @@ fn belongs_to_operator(peer: SocketAddr, ports: &[u16]) -> bool {
             return false;
         }
     }
-    // It may call several of the node's ports.
+    // One source address may be connected to several of the node's ports.
     !users.is_empty() && users.iter().all(|user| *user == 0 || *user == own)
 }
 
-/// What the tables call a connection that both ends have closed.
+/// The state code of a connection that both ends have closed.
 const TIME_WAIT: &str = "06";
 
-/// The users of all sockets from an address to ports of the node that somebody may still speak on. Connections from there to
-/// other places may be another user's.
+/// Collects the owners of all live sockets from `peer` to the node's ports. Sockets from that
+/// address to other ports may belong to other users.
 fn find_users(
     lines: impl Iterator<Item = io::Result<String>>,
     (peer, ports): (SocketAddr, &[u16]),
@@ -87,13 +87,14 @@ fn find_users(
         }
         let port = words.next().and_then(|remote| remote.rsplit(':').next());
         let port = port.and_then(|port| u16::from_str_radix(port, 16).ok());
-        // One that both ends have closed is not the one that the question is about: the node's end is open.
+        // Skip TIME_WAIT: the connection being checked is still open at the node's end.
         if !port.is_some_and(|port| ports.contains(&port)) || words.next() == Some(TIME_WAIT) {
             continue;
         }
         let mut words = words.skip(3);
         let (user, inode) = (words.next(), words.nth(1));
-        // A socket that its program has closed has no inode, and counts as root's.
+        // A socket closed by its process has no inode and is listed as root's, so it must not be
+        // trusted.
         let is_closed = inode.is_none_or(|inode| inode == "0");
         let user = user.and_then(|user| user.parse().ok()).filter(|_| !is_closed);
         users.push(user.unwrap_or(u32::MAX));
@@ -101,7 +102,7 @@ fn find_users(
     Ok(())
 }
 
-/// The address as the tables write it: a socket for IPv6 may speak IPv4, too.
+/// The table encodings of an address, including the IPv4-mapped form used by IPv6 sockets.
 fn spellings(peer: SocketAddr) -> Vec<String> {
     let (ip, port) = (peer.ip().to_canonical(), peer.port());
     let hex = |bytes: &[u8]| -> String {

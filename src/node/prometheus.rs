@@ -1,5 +1,5 @@
-//! The Prometheus of `trace.prometheusApiUrl`: charts of more than a day come from it. A thread asks, one question
-//! after the other, so that no shard waits or reads long answers.
+//! A client for `trace.prometheusApiUrl`, which supplies charts that span more than a day. One
+//! thread runs the queries in sequence, so shards neither block nor parse large responses.
 
 use std::{thread, time::Duration};
 
@@ -9,12 +9,12 @@ use ureq::{Agent, tls::TlsConfig};
 
 use crate::{config::Outside, trust};
 
-/// Pages wait 15 s for an answer: with those before it, a question has its own by then.
+/// The manager waits 15 s, which covers a query and those queued before it.
 const CALL_MAX: Duration = Duration::from_secs(4);
 const WAITING_MAX: usize = 2;
 const RESPONSE_SIZE_MAX: u64 = 32 << 20;
 
-/// The shards' way to that thread, if there is a Prometheus. Cheap to clone.
+/// The shards' handle to the query thread, if Prometheus is configured. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Prometheus(Option<flume::Sender<Question>>);
 
@@ -23,14 +23,14 @@ struct Question {
     answer: flume::Sender<PastResult>,
 }
 
-/// An error is a text for the operator.
+/// Errors are messages for the operator.
 type PastResult = Result<Vec<Series>, String>;
 
 impl Prometheus {
-    /// Begins to answer.
+    /// Spawns the query thread.
     ///
     /// # Errors
-    /// When the system gives no thread.
+    /// The thread cannot be spawned.
     pub(super) fn start(outside: &Outside, tls: TlsConfig) -> anyhow::Result<Self> {
         let Some(url) = &outside.prometheus else { return Ok(Self(None)) };
         let url = format!("{url}/api/v1/query_range");
@@ -39,7 +39,7 @@ impl Prometheus {
         thread::Builder::new()
             .name("prometheus".into())
             .spawn(move || {
-                // Who is gone needs no answer.
+                // Skip cancelled queries.
                 for Question { query, answer } in
                     asked.iter().filter(|q| !q.answer.is_disconnected())
                 {
@@ -68,7 +68,7 @@ fn ask(agent: &Agent, url: &str, query: &PastQuery) -> PastResult {
     let status = response.status();
     let body = response.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_vec();
     let body = body.map_err(|error| format!("its answer can't be read: {error}"))?;
-    // What it refuses it explains; something else before it does not.
+    // Prometheus explains its errors in the body, but a proxy may not, so include the status.
     query.read(&body).map_err(|error| {
         if status.is_success() { error } else { format!("status {}: {error}", status.as_u16()) }
     })

@@ -1,4 +1,4 @@
-//! From the configuration to what each crate wants to know.
+//! Derives each crate's settings from the configuration.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,28 +19,29 @@ use jindou_net::{DriverChoice, Homes, HttpSettings, NetSettings, PerAddress, fil
 use super::{guard::StopTimes, webhook::Wanted};
 use crate::config::{self, Config, Driver, Mode, Pinning};
 
-/// How much longer than a hook has a shard waits for its verdict.
+/// Extra time that a shard waits for a verdict beyond the hook timeouts.
 const HOOK_GRACE_MS: u64 = 250;
 
-/// How long a CONNECT is waited for before its connection stays where it was accepted. The time to log in begins after that.
+/// How long to wait for a CONNECT before leaving the connection on the accepting shard. The login
+/// timeout starts afterwards.
 const HOME_PATIENCE: Duration = Duration::from_millis(100);
 
 fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The shards' share of the threads' settings.
+/// The number of shard threads.
 pub(super) fn shard_count(config: &Config) -> u16 {
     u16::try_from(config.runtime.shards).unwrap_or(1).clamp(1, 1024)
 }
 
-/// Slots for which a machine is to be enough, beside others like it.
+/// Minimum default number of Raft groups, which leaves room to add nodes.
 const SLOT_COUNT_MIN: u16 = 16;
-/// Nodes that a cluster is taken to have when it begins.
+/// The assumed size of a new cluster.
 const NODE_COUNT: u16 = 3;
 
-/// The slots of this node: those of its data, or of a cluster of machines like this one: each shard leads one, and has
-/// no more Raft groups to run than that takes ([decision 0002](../../docs/decisions/0002-slots-and-groups.md)).
+/// The stored slot layout or, for a new cluster of machines like this one, just enough Raft groups
+/// for each shard to lead one ([decision 0002](../../docs/decisions/0002-slots-and-groups.md)).
 pub(super) fn slots(config: &Config, stored: Option<Slots>) -> Slots {
     let number_count = config.cluster.slot_count;
     match (stored, config.cluster.group_count) {
@@ -54,7 +55,7 @@ pub(super) fn slots(config: &Config, stored: Option<Slots>) -> Slots {
 }
 
 pub(super) fn core(config: &Config, slots: Slots) -> Settings {
-    // Bounds are configured for each of the slots that callers count.
+    // Limits are configured per slot, so scale them by the slots per Raft group.
     let share = slots.share();
     let usual = Settings::default();
     let (limits, admission) = (&config.limits, &config.admission);
@@ -106,7 +107,7 @@ pub(super) fn core(config: &Config, slots: Slots) -> Settings {
         notices_size_max: config.outside.webhook_outbox_max / u64::from(slots.count),
         has_datasource: config.outside.datasource.is_some(),
         has_hook: config.hooks.are_on(),
-        // Who judges in time has a moment to say so.
+        // Leave time for a verdict reached just before the timeout to arrive.
         hook_ms: HOOK_GRACE_MS
             + ms(config.plugins.timeout)
             + config.hooks.before_send.as_ref().map_or(0, |_| ms(config.hooks.timeout)),
@@ -117,7 +118,7 @@ pub(super) fn core(config: &Config, slots: Slots) -> Settings {
     }
 }
 
-/// `None`: connections stay where they are accepted.
+/// `None`: connections stay on the accepting shard.
 pub(super) fn homes(slot_count: u16, shard_count: u16) -> Option<Homes> {
     let spread = Spread::new(slot_count, shard_count)?;
     Some(Homes::new(shard_count, HOME_PATIENCE, move |bytes| spread.home_of(bytes)))
@@ -143,7 +144,7 @@ pub(super) fn net(config: &Config) -> NetSettings {
 
 pub(super) fn http(config: &Config) -> HttpSettings {
     let body_size_max = config.limits.http_body_max;
-    // A body that is allowed must fit in.
+    // The total must fit at least one body of the maximum size.
     let body_total_size_max = (config.limits.budget.0 / 4).max(body_size_max);
     HttpSettings { body_size_max, body_total_size_max, ..HttpSettings::default() }
 }
@@ -227,7 +228,8 @@ fn queue_limits(config: &Config) -> Usage {
     limits
 }
 
-/// Without a secret or certificates whoever reaches the port of the nodes may join, and would run programs here.
+/// Without a cluster secret or TLS, any host that reaches the peer port could join and run code on
+/// this node.
 fn plugin_uploads(config: &Config) -> PluginUploads {
     let cluster = &config.cluster;
     match (config.plugins.upload_on, cluster.secret.is_some() || cluster.tls.is_some()) {
@@ -264,7 +266,7 @@ mod tests {
     use super::*;
     use crate::config::tests::config;
 
-    /// Every setting that has a reader, set to what is not its default.
+    /// A non-default value for every setting that is used.
     const FILE: &str = "
 tokenAuthOn: true
 clientJwt: {keys: /jwks.json}
@@ -338,7 +340,7 @@ batch: {sizeMax: 32KiB}
         assert_eq!((core.uid_size_max, core.channel_id_size_max), (100, 200));
     }
 
-    /// Tests, examples and the simulator run by the defaults of the crates.
+    /// Tests, examples and the simulator use the crates' defaults.
     #[test]
     fn the_defaults_of_the_crates_are_those_of_the_settings() {
         let config = config("shards: 2", &[]);
@@ -380,7 +382,7 @@ batch: {sizeMax: 32KiB}
         assert!(login.trusted_proxies.contains(Ipv4Addr::new(9, 1, 1, 1).into()));
     }
 
-    /// `msg.offline` is about who is away, not about the message.
+    /// `msg.offline` reports offline recipients, not every message.
     #[test]
     fn messages_are_told_to_who_hears_of_each() {
         let tells = |events: &str| {

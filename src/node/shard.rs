@@ -1,4 +1,4 @@
-//! One shard's thread: groups, rules, sockets and API, wired together.
+//! Wires up one shard thread: Raft groups, the core state machine, sockets and the API.
 
 use std::{
     cell::RefCell,
@@ -45,24 +45,25 @@ use super::{
 };
 use crate::{log, memory};
 
-/// How often time passes for the groups, in milliseconds.
+/// Range of the Raft tick interval, in milliseconds.
 const TICK_MIN_MS: u64 = 5;
 const TICK_MAX_MS: u64 = 500;
 
-/// How long groups may take to stop, and how often they get their answers meanwhile.
+/// Shutdown timeout for the Raft groups, and the interval for polling their storage completions
+/// meanwhile.
 const CLOSE_MAX: Duration = Duration::from_millis(1_000);
 const ANSWER_PAUSE: Duration = Duration::from_millis(1);
 
-/// How often a node measures itself.
+/// Interval between metric samples.
 const SAMPLE_MS: i64 = 5_000;
 
-/// How often a shard gives back memory that it has freed.
+/// Interval at which a shard releases unused memory.
 const GIVE_BACK_MS: u64 = 10_000;
 
 /// Positions that have become durable in the state store.
 pub(super) type Synced = Vec<(SlotId, LogId)>;
 
-/// What every shard is made of; cloned for each thread.
+/// The dependencies of a shard, cloned for each thread.
 #[derive(Clone)]
 pub(super) struct Parts {
     pub(super) settings: Arc<Settings>,
@@ -73,9 +74,9 @@ pub(super) struct Parts {
     pub(super) health: Arc<NodeHealth>,
     pub(super) admission: Admission,
     pub(super) http_admission: Admission,
-    /// `None`: connections stay where they are accepted.
+    /// `None`: connections stay on the accepting shard.
     pub(super) homes: Option<Homes>,
-    /// By shard: what the state lane has synced.
+    /// Sync notifications from the state store, per shard.
     pub(super) synced: Arc<[flume::Receiver<Synced>]>,
     /// By listener, by shard.
     pub(super) listeners: Arc<Listeners>,
@@ -83,11 +84,11 @@ pub(super) struct Parts {
     pub(super) guard: Guard,
     pub(super) again: Again,
     pub(super) cluster: ClusterParts,
-    /// What clients are shown where this node speaks TLS.
+    /// The server certificate for client TLS.
     pub(super) tls: Option<ClientTls>,
-    /// It does on all client ports, not on that of `wssAddr` alone.
+    /// Whether all client ports use TLS, rather than only `wssAddr`.
     pub(super) is_tls_everywhere: bool,
-    /// Told by each shard when it accepts clients, and once by the health monitor.
+    /// Signalled by each shard when it accepts clients, and once by the health monitor.
     pub(super) serving: flume::Sender<()>,
     pub(super) webhooks: Webhooks,
     pub(super) hooks: Hooks,
@@ -97,11 +98,11 @@ pub(super) struct Parts {
     pub(super) prometheus: Prometheus,
     pub(super) testers: Testers,
     pub(super) programs: Programs,
-    /// Those on which the node may run.
+    /// The CPUs that the process may use.
     pub(super) cpus: Arc<[usize]>,
 }
 
-/// The rules as the driver turns them.
+/// Adapts the core state machine to the network driver.
 struct Rules(Shard);
 
 impl Machine for Rules {
@@ -118,7 +119,7 @@ impl Machine for Rules {
     }
 }
 
-/// Runs a shard to its end. An error stops the node.
+/// Runs a shard until shutdown. An error stops the node.
 pub(super) async fn run(context: ShardContext, parts: Parts) {
     let (stop, health, guard) = (context.stop.clone(), parts.health.clone(), parts.guard.clone());
     let shard = context.shard.0;
@@ -211,7 +212,7 @@ async fn run_to_end(
         }
         Ok(())
     };
-    // Groups open through the driver, so both run. Told to stop meanwhile, it opens no more.
+    // Opening Raft groups needs the driver, so run both. A shutdown cancels the opening.
     let driving = Box::pin(driver.run());
     if let Either::Left((opened, driving)) = select(Box::pin(opening), driving).await {
         if let Err(error) = &opened {
@@ -223,8 +224,8 @@ async fn run_to_end(
     Ok(())
 }
 
-/// Stops the groups. The driver has ended, and a group that saves a vote or appends at this moment
-/// still waits for the answer of its lane.
+/// Stops the Raft groups. The driver has exited, so this polls the storage completions that a
+/// pending vote or append still needs.
 async fn close(groups: &Groups, answers: impl Fn() -> bool) {
     log::mute_openraft();
     let answering = async {
@@ -239,8 +240,8 @@ async fn close(groups: &Groups, answers: impl Fn() -> bool) {
     }
 }
 
-/// The groups' way into the shard's inbox. What the cluster's group has on disk is known before
-/// anybody says hello.
+/// Forwards Raft group events to the shard's inbox. Stored metadata is applied at once, before any
+/// peer handshake.
 fn sink(handle: &Handle, cluster: &ClusterParts, health: Arc<NodeHealth>) -> Sink {
     let (handle, mailboxes) = (handle.clone(), cluster.mailboxes.clone());
     let cluster = cluster.common.clone();
@@ -256,8 +257,8 @@ fn sink(handle: &Handle, cluster: &ClusterParts, health: Arc<NodeHealth>) -> Sin
     })
 }
 
-/// Lets time pass for the groups. One that has stopped by itself ends the node: the others take it
-/// for alive, and would wait for its slot for ever.
+/// Ticks the Raft groups. A failed group stops the node: otherwise peers would see it as alive and
+/// wait for that group forever.
 fn keep_time(
     handle: &Handle,
     groups: &Groups,
@@ -279,14 +280,14 @@ fn keep_time(
             host.withdraw_if_stalled();
             let next_ms = groups.tick(now_ms);
             let pause_ms = next_ms.saturating_sub(now_ms).clamp(TICK_MIN_MS, TICK_MAX_MS);
-            // For the usual tick. A deadline is only looked at once more, a little early.
+            // Align regular ticks. For a deadline, this costs only one extra early check.
             let pause_ms = pause_in_step_ms(pause_ms, handle.now().unix_ms);
             Runtime::sleep(Duration::from_millis(pause_ms)).await;
         }
     }));
 }
 
-/// Has the node measure itself, at full steps, so that the samples of all nodes stand beside each other.
+/// Samples metrics at wall-clock multiples of the interval, so that samples align across nodes.
 fn keep_samples(handle: &Handle, api: &Rc<Api>) {
     let (handle, api) = (handle.clone(), api.clone());
     drop(Runtime::spawn(async move {
@@ -314,10 +315,9 @@ impl Parts {
     }
 }
 
-/// Opens the doors of this shard: those of the API at once, so that /health can be asked, those of
-/// the clients when every group serves. Until then clients wait in the kernel's queue. A CONNECT
-/// that came to a slot without a leader would have to be refused, and there are SDKs that never
-/// try again after a refusal.
+/// Opens this shard's listeners: HTTP at once, so that /health responds, and client ports once
+/// every Raft group is available. Until then, clients wait in the listen backlog. A CONNECT for a
+/// leaderless group would be rejected, and some SDKs never retry after a rejection.
 fn serve(
     handle: &Handle,
     id: ShardId,
@@ -395,7 +395,7 @@ fn serve(
             if let Err(error) = waiting.drain(..).try_for_each(open) {
                 fail(&anyhow::Error::new(error).context("clients can't be accepted"));
             }
-            // Nobody listens any more when the node ends already.
+            // The receiver is gone if the node is stopping.
             let _ = serving.send(());
         }
         false

@@ -1,5 +1,5 @@
-//! What a node does when it gets a signal, from its first moment on: the first process of a container gets none that it
-//! has not asked for.
+//! Signal handling. Handlers are installed first, because PID 1 in a container receives only the
+//! signals that it handles.
 
 use std::{
     fs, process,
@@ -18,33 +18,35 @@ use signal_hook::{
 
 use crate::log::{self, FOCUS};
 
-/// What a node that runs does when it gets a signal.
+/// The signal handlers of a running node.
 pub(super) struct Heed {
-    /// SIGTERM, SIGINT, and SIGHUP of a terminal if there is nothing to read again. Only the first has an effect.
+    /// Runs on SIGTERM and SIGINT, and on a terminal's SIGHUP if there is nothing to reload. Only
+    /// the first call has an effect.
     pub(super) drain: Box<dyn Fn() + Send + Sync>,
-    /// SIGHUP: reads the certificate again.
+    /// SIGHUP: reloads the certificate.
     pub(super) reload: Option<flume::Sender<()>>,
 }
 
 /// The signals of this process.
 pub struct Signals {
-    /// Set when the node has begun.
+    /// Set once the node has started.
     heed: Arc<OnceLock<Heed>>,
-    /// There was a SIGHUP before: what it means, the configuration says.
+    /// A SIGHUP arrived during startup, before the configuration determined its meaning.
     hung_up: Arc<AtomicBool>,
     ignores_hangup: bool,
 }
 
 impl Signals {
-    /// Catches them from here on. SIGTERM or SIGINT before the node has begun ends the process: nobody was answered yet.
+    /// Starts catching signals. SIGTERM or SIGINT during startup exits at once, since nothing has
+    /// been acknowledged yet.
     ///
     /// # Errors
-    /// The system does not let us.
+    /// The handlers cannot be installed.
     pub fn catch() -> anyhow::Result<Self> {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
-        // `nohup` has it ignored.
+        // `nohup` sets SIGHUP to ignored.
         let ignores_hangup = is_ignored(SIGHUP, &read("/proc/self/status"));
-        // Where no terminal can hang up it asks to read files again: `systemctl reload`, logrotate.
+        // Without a terminal, SIGHUP means reload: `systemctl reload`, logrotate.
         let has_terminal = has_terminal(&read("/proc/self/stat"));
         let mut signals = iterator::Signals::new([SIGTERM, SIGINT, SIGHUP])
             .context("signals cannot be caught")?;
@@ -56,7 +58,7 @@ impl Signals {
                 let heed = heeded.get();
                 if signal == SIGHUP {
                     if let Some(reload) = heed.and_then(|heed| heed.reload.as_ref()) {
-                        // The thread that hears it lives as long as this one.
+                        // The reload thread lives as long as this one.
                         let _ = reload.send(());
                         continue;
                     }
@@ -84,17 +86,17 @@ impl Signals {
         Ok(Self { heed, hung_up, ignores_hangup })
     }
 
-    /// Whether SIGHUP was ignored when the process began, as `nohup` has it.
+    /// Whether SIGHUP was ignored at process start, as under `nohup`.
     pub(super) fn ignores_hangup(&self) -> bool {
         self.ignores_hangup
     }
 
-    /// The node has begun.
+    /// Sets the handlers once the node has started, and replays an early SIGHUP.
     pub(super) fn heed(&self, heed: Heed) {
         // Once per process.
         let _ = self.heed.set(heed);
         if self.hung_up.swap(false, Ordering::AcqRel) {
-            // It can't fail: it is a signal that this process has caught.
+            // Cannot fail: the signal is valid and handled.
             let _ = low_level::raise(SIGHUP);
         }
     }
@@ -109,7 +111,7 @@ fn is_ignored(signal: i32, status: &str) -> bool {
 
 /// Whether a process with this /proc/PID/stat has a terminal.
 fn has_terminal(stat: &str) -> bool {
-    // The name in brackets may hold anything; fields are counted behind it.
+    // The process name may contain anything, so count fields after its closing parenthesis.
     let terminal = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(4));
     terminal.is_some_and(|number| number != "0")
 }

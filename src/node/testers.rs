@@ -1,5 +1,5 @@
-//! The way to load testers (`stressTesters`): a few threads ask them, so that no shard waits for one that is slow or gone.
-//! The API asks for none but those that are allowed.
+//! A client for load testers (`stressTesters`). Requests run on a small thread pool, so a slow
+//! tester cannot block a shard. The API enforces the allow list.
 
 use std::{thread, time::Duration};
 
@@ -8,40 +8,40 @@ use ureq::{Agent, tls::TlsConfig};
 
 use crate::{config::Admission, trust};
 
-/// Pages wait 15 s for an answer.
+/// Must stay below the manager's 15 s timeout.
 const CALL_MAX: Duration = Duration::from_secs(4);
 const THREADS: usize = 4;
 const WAITING_MAX: usize = 64;
 const RESPONSE_SIZE_MAX: u64 = 1 << 20;
 
-/// The shards' way to those threads, if testers are allowed. Cheap to clone.
+/// The shards' handle to the pool, if any tester is allowed. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Testers(Option<flume::Sender<Question>>);
 
 struct Question {
     url: String,
-    /// With one it is a POST.
+    /// POST if set, otherwise GET.
     body: Option<String>,
     answer: flume::Sender<Result<String, String>>,
 }
 
 impl Testers {
-    /// Begins to answer.
+    /// Spawns the pool.
     ///
     /// # Errors
-    /// When the system gives no thread.
+    /// A thread cannot be spawned.
     pub(super) fn start(admission: &Admission, tls: &TlsConfig) -> anyhow::Result<Self> {
         if !admission.stress || admission.testers.is_empty() {
             return Ok(Self(None));
         }
-        // Whom a tester names is not allowed by that.
+        // Following a redirect would bypass the allow list.
         let agent = trust::agent_without_redirects(tls.clone(), CALL_MAX);
         let (questions, asked) = flume::bounded::<Question>(WAITING_MAX);
         for _ in 0..THREADS {
             let (agent, asked) = (agent.clone(), asked.clone());
             let answer_all = move || {
                 for Question { url, body, answer } in asked.iter() {
-                    // Who is gone needs no answer.
+                    // Skip cancelled requests.
                     if !answer.is_disconnected() {
                         let _ = answer.send(ask(&agent, &url, body));
                     }

@@ -1,5 +1,6 @@
-//! When a plugin has begun. With the SDK of v2.2.5 it says that it is there, and opens what it needs only then: its search
-//! ends on a question that comes meanwhile, and loses messages. Nobody says when that is over, but then it rests.
+//! Detects when a plugin is ready. With v2.2.5's SDK, a plugin registers before it initializes; the
+//! search plugin crashes on an early request and loses messages. There is no readiness signal, so
+//! the host waits for the process to go idle.
 
 use std::{
     fs,
@@ -10,25 +11,25 @@ use std::{
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
-/// None of its threads has run for so long: it has begun.
+/// A plugin is ready once all its threads have been idle for this long.
 const REST: Duration = Duration::from_millis(500);
-/// One that never rests has begun by then.
+/// A plugin that never goes idle is considered ready after this time.
 const BEGIN_MAX: Duration = Duration::from_secs(60);
 
-/// What waits for it.
+/// A callback to run on readiness.
 type Waiting = Box<dyn FnOnce() + Send>;
 
-/// Of one connection.
+/// The readiness of one connection.
 pub(super) struct Beginning {
-    /// The process at its other end.
+    /// The peer process.
     pub(super) pid: i32,
-    /// `None`: it is over.
+    /// `None` once ready or closed.
     state: Mutex<Option<State>>,
 }
 
 #[derive(Default)]
 struct State {
-    /// When it has said that it is there.
+    /// The registration time.
     since: Option<Instant>,
     rests_since: Option<Instant>,
     waiting: Vec<Waiting>,
@@ -44,7 +45,7 @@ impl Beginning {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// It has said that it is there.
+    /// Starts the detection when the plugin registers.
     pub(super) fn start(&self) {
         if let Some(state) = self.state().as_mut() {
             state.since = Some(Instant::now());
@@ -56,7 +57,7 @@ impl Beginning {
         self.state().is_none()
     }
 
-    /// Does this when it is over.
+    /// Runs the callback once the plugin is ready.
     pub(super) fn then(&self, next: Waiting) {
         let mut state = self.state();
         if let Some(state) = state.as_mut() {
@@ -66,7 +67,7 @@ impl Beginning {
         next();
     }
 
-    /// Looks whether it is. To be called often.
+    /// Samples the process state. Must be called frequently.
     pub(super) fn look(&self) {
         let is_over = {
             let mut state = self.state();
@@ -84,21 +85,21 @@ impl Beginning {
         }
     }
 
-    /// It is over, or the plugin is.
+    /// Runs the callbacks, because the plugin is ready or has disconnected.
     pub(super) fn end(&self) {
         let state = self.state().take();
         state.into_iter().flat_map(|state| state.waiting).for_each(|next| next());
     }
 }
 
-/// Whether a thread of a process runs, could run, or waits for a disk.
+/// Whether any thread of a process is runnable or in disk wait.
 fn is_running(pid: i32) -> bool {
     let Ok(tasks) = fs::read_dir(format!("/proc/{pid}/task")) else {
         return false;
     };
     let stats =
         tasks.flatten().filter_map(|task| fs::read_to_string(task.path().join("stat")).ok());
-    // The name may hold anything.
+    // The thread name may contain anything.
     let mut states = stats.filter_map(|stat| stat.rsplit_once(") ")?.1.chars().next());
     states.any(|state| matches!(state, 'R' | 'D'))
 }

@@ -1,4 +1,4 @@
-//! The socket of plugins (docs/plugins.md#socket): only the server's own user gets in.
+//! The plugin socket (docs/plugins.md#socket). Only the server's user and root may connect.
 
 use std::{
     fs, io,
@@ -31,19 +31,19 @@ use super::{
     messages::PluginInfo,
 };
 
-/// Connections at once.
+/// Maximum concurrent connections.
 const COUNT_MAX: usize = 256;
-/// A connection must have said who it is by then. The SDK comes again if it forgets to.
+/// A connection must register within this time. If the SDK fails to, it reconnects.
 const REGISTER_MAX: Duration = Duration::from_secs(5);
 
-/// Opens the socket there. One that nobody serves any more is replaced.
+/// Binds the socket, replacing a stale one.
 pub(super) fn open(path: &Path) -> io::Result<UnixListener> {
     if let Some(folder) = path.parent()
         && !folder.exists()
     {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     }
-    // Servers that start together take turns: one would remove the socket that another has just made.
+    // Lock the directory, so that servers starting together do not remove each other's socket.
     let turn = fs::File::open(path.with_file_name(".")).and_then(|folder| {
         folder.lock()?;
         Ok(folder)
@@ -63,7 +63,7 @@ pub(super) fn open(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Lets plugins in, until the process ends.
+/// Accepts plugin connections until the process exits.
 pub(super) fn accept(listener: &UnixListener, plugins: &Plugins) {
     let count = Arc::new(AtomicUsize::new(0));
     for socket in listener.incoming() {
@@ -95,7 +95,7 @@ pub(super) fn accept(listener: &UnixListener, plugins: &Plugins) {
     }
 }
 
-/// Serves one connection to its end.
+/// Serves one connection until it closes.
 fn serve(socket: UnixStream, plugins: &Plugins) -> Result<(), FrameError> {
     let (link, queue) = Link::new(socket)?;
     let link = Arc::new(link);
@@ -116,13 +116,13 @@ fn serve(socket: UnixStream, plugins: &Plugins) -> Result<(), FrameError> {
     }
 }
 
-/// Whether somebody has just gone.
+/// Whether the error is an ordinary disconnect.
 fn is_end(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
-/// Reads what a plugin says. `no`: its number, once it has said so.
+/// Handles a plugin's frames. Sets `no` to its ID once it registers.
 fn converse(
     link: &Arc<Link>,
     plugins: &Plugins,
@@ -133,7 +133,7 @@ fn converse(
     loop {
         let patience = no.is_none().then(|| end.saturating_duration_since(Instant::now()));
         let Some(frame) = frames.next(patience)? else {
-            // It may come again, and say so then.
+            // The plugin may reconnect and register then.
             tracing::warn!(
                 "a plugin's connection is closed, of process {}: it has not asked /plugin/start",
                 link.beginning.pid
@@ -145,13 +145,13 @@ fn converse(
                 link.send(&Frame::Connack { id });
             }
             Frame::Heartbeat => {
-                // With a full queue it hears enough.
+                // With a full queue, other frames show liveness.
                 link.send(&Frame::Heartbeat);
             }
             Frame::Response { id, status, body } => link.on_response(id, said(status, body)),
             Frame::Request { id, path, body } if path == "/plugin/start" => {
                 let info = PluginInfo::decode(body).map_err(|_| FrameError::Malformed)?;
-                // One connection is one plugin.
+                // A connection cannot change its plugin ID.
                 if no.as_ref().is_some_and(|no| *no != info.no) {
                     return Err(FrameError::Malformed);
                 }
@@ -180,7 +180,7 @@ fn converse(
                     link.refuse(id, "too many calls are under way");
                 }
             }
-            // Nothing that a plugin only tells means anything.
+            // One-way frames from a plugin are ignored.
             Frame::Message { .. } | Frame::Connack { .. } => {}
         }
     }

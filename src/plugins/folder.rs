@@ -1,5 +1,6 @@
-//! The folder of plugins (docs/plugins.md#files): each file that ends in `.wkp` is kept running. It is looked at twice a
-//! second, and one that still changes is not whole: a copy is started once.
+//! Watches the plugin directory (docs/plugins.md#files) and supervises each `.wkp` file. It is
+//! scanned twice a second, and a file starts only once it has stopped changing, so a partial copy
+//! never runs.
 
 use std::{
     collections::BTreeMap,
@@ -22,21 +23,20 @@ use super::{
 };
 use crate::trust;
 
-/// How often the folder is looked at.
 const LOOK: Duration = Duration::from_millis(500);
-/// Before a socket that cannot be opened is tried again.
+/// Delay before retrying to open the socket.
 const OPEN_AGAIN: Duration = Duration::from_secs(30);
-/// The largest plugin that is fetched, and how long that may take.
+/// Size limit and timeout for a plugin download.
 const FETCH_SIZE_MAX: u64 = 1 << 30;
 const FETCH_MAX: Duration = Duration::from_secs(600);
-/// Tries of it, and the pause between them.
+/// Download attempts and the delay between them.
 const FETCH_TRIES: u32 = 5;
 const FETCH_PAUSE: Duration = Duration::from_secs(10);
 
-/// What tells a file from its successor.
+/// Inode, size and modification time, for detecting changes.
 type Stamp = (u64, u64, Option<SystemTime>);
 
-/// The programs, by file.
+/// The supervisors, by file name.
 #[derive(Default)]
 pub(super) struct Folder {
     programs: Mutex<BTreeMap<String, (Stamp, Program)>>,
@@ -48,37 +48,37 @@ impl Folder {
         self.programs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is known of the program of a file.
+    /// The process state of a file.
     pub(super) fn shared_of(&self, file: &str) -> Option<Arc<Shared>> {
         self.programs().get(file).map(|(_, program)| program.shared().clone())
     }
 
-    /// What is known of all programs, by file.
+    /// The process states of all files.
     pub(super) fn all(&self) -> Vec<(String, Arc<Shared>)> {
         let programs = self.programs();
         programs.iter().map(|(file, (_, it))| (file.clone(), it.shared().clone())).collect()
     }
 
-    /// The program of a process, or of whoever has started it, with its file.
+    /// The file and state of the plugin whose process group contains `pid`.
     pub(super) fn program_of(&self, pid: i32) -> Option<(String, Arc<Shared>)> {
         let leader = getpgid(Some(Pid::from_raw(pid))).ok()?.as_raw();
         self.all().into_iter().find(|(_, program)| program.leader() == leader)
     }
 
-    /// Whether a file waits for this number, which another one has.
+    /// Whether a file was rejected because another one holds this plugin ID.
     pub(super) fn is_wanted(&self, no: &str) -> bool {
         let mut refusals = self.all().into_iter().filter_map(|(_, program)| program.refusal());
         refusals.any(|refusal| refusal.rival.is_some_and(|(wanted, _)| wanted == no))
     }
 
-    /// Ends a program. While its file is there, another run begins.
+    /// Stops a plugin process. It is started again if its file still exists.
     pub(super) fn stop(&self, file: &str) -> bool {
         self.programs().get(file).inspect(|(_, program)| program.stop()).is_some()
     }
 
-    /// Ends a program and removes its file. One that is gone already is no error.
+    /// Stops a plugin and removes its file. A missing file is not an error.
     pub(super) fn remove(&self, folder: &Path, file: &str) -> io::Result<()> {
-        // A name is what a plugin says: it leads nowhere else.
+        // The name may come from the plugin, so prevent path traversal.
         if !is_plugin(file) {
             return Ok(());
         }
@@ -92,7 +92,7 @@ impl Folder {
         }
     }
 
-    /// Ends all programs together.
+    /// Stops all plugins concurrently.
     pub(super) fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
         let programs = std::mem::take(&mut *self.programs());
@@ -101,12 +101,12 @@ impl Folder {
     }
 }
 
-/// Whether a name is that of a plugin in the folder.
+/// Whether this is a valid plugin file name.
 pub(super) fn is_plugin(file: &str) -> bool {
     file.ends_with(".wkp") && !file.starts_with('.') && !file.contains('/')
 }
 
-/// The files that are there.
+/// Lists the plugin files.
 fn look(folder: &Path) -> io::Result<BTreeMap<String, Stamp>> {
     use std::os::unix::fs::MetadataExt as _;
     let mut files = BTreeMap::new();
@@ -117,7 +117,7 @@ fn look(folder: &Path) -> io::Result<BTreeMap<String, Stamp>> {
         else {
             continue;
         };
-        // It may go this moment.
+        // The file may have just been removed.
         if let Ok(meta) = fs::metadata(entry.path())
             && meta.is_file()
         {
@@ -127,7 +127,7 @@ fn look(folder: &Path) -> io::Result<BTreeMap<String, Stamp>> {
     Ok(files)
 }
 
-/// Keeps the programs as the files are, until all is closed.
+/// Keeps the processes in sync with the files until shutdown.
 pub(super) fn watch(plugins: &Plugins) {
     let (settings, own) = (&plugins.0.settings, &plugins.0.folder);
     let mut socket = settings.socket.as_ref().and_then(|path| open(plugins, path));
@@ -155,7 +155,7 @@ pub(super) fn watch(plugins: &Plugins) {
     }
 }
 
-/// Ends the programs whose files have gone or changed, and starts those that are whole.
+/// Stops plugins whose files were removed or changed, and starts those whose files are stable.
 fn adjust(
     plugins: &Plugins,
     socket: &Path,
@@ -172,7 +172,7 @@ fn adjust(
     programs.retain(|_, (_, program)| !program.is_over());
     let has_gone = programs.len() < before_count;
     for (file, stamp) in files {
-        // Closing holds the programs while it takes them.
+        // `close` sets the flag before taking this lock, so no process can be missed.
         let may_start =
             !programs.contains_key(file) && !plugins.0.folder.is_closed.load(Ordering::Relaxed);
         if !may_start || before.get(file) != Some(stamp) {
@@ -201,7 +201,7 @@ fn adjust(
     }
 }
 
-/// Opens the socket where plugins look for it, or, if another server has that one, beside the files.
+/// Opens the default socket or, if another server has it, one in the plugin directory.
 fn open_any(plugins: &Plugins) -> Option<PathBuf> {
     let settings = &plugins.0.settings;
     let usual = settings.default_socket.as_ref();
@@ -220,7 +220,7 @@ fn open(plugins: &Plugins, path: &Path) -> Option<PathBuf> {
     match opened {
         Ok(_) => {
             tracing::info!("plugins are let in at {}", path.display());
-            // They run in another directory.
+            // Plugins run in another working directory.
             Some(fs::canonicalize(path).unwrap_or_else(|_| path.to_owned()))
         }
         Err(error) => {
@@ -230,7 +230,7 @@ fn open(plugins: &Plugins, path: &Path) -> Option<PathBuf> {
     }
 }
 
-/// Fetches the plugins that the settings name and that are not there.
+/// Downloads the configured plugins that are missing.
 pub(super) fn install(settings: &Settings) {
     for url in &settings.install {
         let (os, arch) = (std::env::consts::OS, go_name(std::env::consts::ARCH));
@@ -252,7 +252,7 @@ pub(super) fn install(settings: &Settings) {
                     break;
                 }
                 Err(error) => {
-                    // There may be none.
+                    // The temporary file may not exist.
                     let _ = fs::remove_file(draft_of(&settings.folder, file));
                     tracing::warn!(plugin = file, "it cannot be installed, try {n}: {error:#}");
                 }
@@ -262,7 +262,7 @@ pub(super) fn install(settings: &Settings) {
     }
 }
 
-/// How Go calls a processor.
+/// Go's name for a CPU architecture.
 fn go_name(arch: &str) -> &str {
     match arch {
         "x86_64" => "amd64",
@@ -271,12 +271,12 @@ fn go_name(arch: &str) -> &str {
     }
 }
 
-/// Where a file stands until it is whole.
+/// The temporary path of a download.
 fn draft_of(folder: &Path, file: &str) -> PathBuf {
     folder.join(format!(".{file}"))
 }
 
-/// Fetches a file, which is there when it is whole.
+/// Downloads a file and renames it into place when complete.
 fn fetch(url: &str, folder: &Path, file: &str) -> anyhow::Result<()> {
     let agent = trust::agent(trust::system(), FETCH_MAX);
     let mut answer = agent.get(url).call().map_err(|error| anyhow::anyhow!(trust::told(&error)))?;

@@ -1,25 +1,26 @@
-//! Frames between the server and its plugins, in both directions (docs/plugins.md#frames).
+//! Framing between the server and its plugins (docs/plugins.md#frames).
 //!
 //! ```text
-//!  frame = "WUKONG" | type (1 byte) | size (4 bytes, big-endian) | body;  a heartbeat has neither size nor body
+//! frame = "WUKONG" | type (1 byte) | size (4 bytes, big-endian) | body;  a heartbeat has neither size nor body
 //! ```
-//! Numbers in bodies are little-endian; texts have 2 bytes of size before them, contents 4.
+//! Integers in bodies are little-endian. Strings have a 2-byte length prefix and byte arrays a
+//! 4-byte one.
 
 use std::io::{self, Read};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
 const MAGIC: &[u8; 6] = b"WUKONG";
-/// The largest body that is read.
+/// Maximum body size.
 const SIZE_MAX: usize = 64 << 20;
 
-/// What a response says of a request.
+/// The status of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     Done,
-    /// The body says why.
+    /// The body contains the error message.
     Failed,
-    /// Nobody serves the path.
+    /// The path has no handler.
     Unknown,
 }
 
@@ -46,7 +47,7 @@ impl From<u8> for Status {
 /// One frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// A plugin names itself.
+    /// A plugin identifies itself.
     Connect {
         id: u64,
         no: String,
@@ -54,27 +55,27 @@ pub enum Frame {
     Connack {
         id: u64,
     },
-    /// Each side counts its own requests.
+    /// Each side numbers its own requests.
     Request {
         id: u64,
         path: String,
         body: Bytes,
     },
-    /// To the other side's request of this id.
+    /// The response to the other side's request with this ID.
     Response {
         id: u64,
         status: Status,
         body: Bytes,
     },
     Heartbeat,
-    /// Nobody answers it.
+    /// A one-way message.
     Message {
         kind: u32,
         content: Bytes,
     },
 }
 
-/// Why a connection must end.
+/// An error that closes the connection.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     #[error("{0}")]
@@ -97,10 +98,10 @@ impl Frame {
     const HEARTBEAT: u8 = 5;
     const MESSAGE: u8 = 6;
 
-    /// Reads the next one; memory is taken as its bytes come.
+    /// Reads the next frame, allocating only as bytes arrive.
     ///
     /// # Errors
-    /// The connection has ended, or nothing more can be understood of it.
+    /// The connection is closed, or the stream is invalid and cannot be resumed.
     pub fn read(from: &mut impl Read) -> Result<Self, FrameError> {
         let mut head = [0; 7];
         from.read_exact(&mut head)?;
@@ -132,7 +133,7 @@ impl Frame {
         Some(match kind {
             Self::CONNECT => {
                 let (id, no) = (body.u64()?, body.text()?);
-                // A token and a content, which no plugin sends.
+                // Skip the token and body, which no plugin uses.
                 body.text()?;
                 body.content()?;
                 Self::Connect { id, no }
@@ -148,7 +149,7 @@ impl Frame {
             }
             Self::RESPONSE => {
                 let (id, status) = (body.u64()?, body.u8()?.into());
-                // A time, which means nothing.
+                // Skip the unused timestamp.
                 body.u64()?;
                 Self::Response { id, status, body: body.content()? }
             }
@@ -162,7 +163,7 @@ impl Frame {
         })
     }
 
-    /// Its bytes.
+    /// Encodes the frame.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
         let mut put = |kind: u8, body: &dyn Fn(&mut Vec<u8>)| {
@@ -209,7 +210,7 @@ impl Frame {
     }
 }
 
-/// What is left of a body.
+/// The unread part of a body.
 struct Body(Bytes);
 
 impl Body {
@@ -240,7 +241,7 @@ impl Body {
     }
 }
 
-/// Nobody has a longer text: paths and numbers of plugins are a few words.
+/// Truncates to the length limit, which paths and plugin IDs never reach.
 fn put_text(out: &mut Vec<u8>, text: &str) {
     let text = text.get(..text.floor_char_boundary(u16::MAX.into())).unwrap_or_default();
     out.put_u16_le(u16::try_from(text.len()).unwrap_or(0));

@@ -1,7 +1,8 @@
-//! The connection of a plugin (docs/plugins.md#frames).
+//! A plugin connection (docs/plugins.md#frames).
 //!
-//! One thread reads, and answers heartbeats at once; what a plugin asks is done elsewhere. Another thread writes what
-//! waits in a bounded queue, so that a plugin which does not read holds up nobody: what finds the queue full is told so.
+//! One thread reads frames and replies to heartbeats; requests are executed elsewhere. Another
+//! thread writes from a bounded queue, so a plugin that stops reading blocks nothing: sends fail
+//! when the queue is full.
 
 use std::{
     collections::HashMap,
@@ -29,26 +30,26 @@ use super::{
     frame::{Frame, FrameError, Status},
 };
 
-/// Frames that may wait for a plugin to read them: more than there can be answers.
+/// Maximum queued outgoing frames; more than the number of possible responses.
 const QUEUE_MAX: usize = 8_192;
-/// And their bytes, about.
+/// Approximate maximum queued outgoing bytes.
 const QUEUE_SIZE_MAX: usize = 32 << 20;
 /// Frames are written together up to this size.
 const WRITE_SIZE: usize = 16 << 10;
-/// Requests that may wait for its answers.
+/// Maximum requests awaiting a response from the plugin.
 const ASKED_MAX: usize = 4_096;
-/// Requests of the plugin that may be under way.
+/// Maximum in-flight requests from the plugin.
 const CALLS_MAX: usize = 1_024;
 /// A request counts once per this many bytes, which limits those in flight to about 32 MiB.
 const CALL_SIZE: usize = 32 << 10;
-/// How far one that has asked more stands back for clients.
+/// The nice value given to a plugin that exceeds its request limit.
 const NICENESS: i32 = 10;
-/// How often it is looked whether somebody has waited long enough.
+/// Interval between checks for expired requests.
 const LOOK: Duration = Duration::from_millis(50);
-/// A frame that has begun must be whole, and one that is written taken, in this time.
+/// Timeout for reading the rest of a frame or writing one.
 const FRAME_MAX: Duration = Duration::from_secs(30);
 
-/// Why a plugin gives no answer.
+/// A failed request to or from a plugin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AskError {
     #[error("the plugin has not answered in time")]
@@ -59,12 +60,12 @@ pub enum AskError {
     Gone,
     #[error("nobody serves this")]
     Unknown,
-    /// It says so itself.
+    /// An error reported by the handler.
     #[error("{0}")]
     Failed(String),
 }
 
-/// Hears the answer to a request, on a thread of the connection: it must not wait.
+/// Receives a response on a connection thread, so it must not block.
 pub type Answer = Box<dyn FnOnce(Result<Bytes, AskError>) + Send>;
 
 struct Asked {
@@ -72,7 +73,7 @@ struct Asked {
     answer: Answer,
 }
 
-/// What comes in pieces: whoever has waited too long for an answer is told meanwhile.
+/// A socket reader that expires pending requests while it waits for data.
 struct Arriving {
     link: Arc<Link>,
     until: Instant,
@@ -89,7 +90,7 @@ impl io::Read for Arriving {
     }
 }
 
-/// What a plugin says.
+/// Reads a plugin's frames.
 pub(super) struct Frames(BufReader<Arriving>);
 
 impl Frames {
@@ -97,8 +98,7 @@ impl Frames {
         Self(BufReader::new(Arriving { link, until: Instant::now() }))
     }
 
-    /// Waits for the next one, for at most so long; `None`: nothing has come. Meanwhile whoever has waited too long
-    /// for an answer is told.
+    /// Waits for the next frame, expiring pending requests meanwhile; `None` on timeout.
     pub(super) fn next(&mut self, patience: Option<Duration>) -> Result<Option<Frame>, FrameError> {
         let end = patience.map(|patience| Instant::now() + patience);
         while self.0.buffer().is_empty() {
@@ -118,26 +118,26 @@ fn call_weight(size: usize) -> usize {
     1 + size / CALL_SIZE
 }
 
-/// See the module.
+/// The state of one plugin connection.
 pub(super) struct Link {
     socket: UnixStream,
     out: Sender<Vec<u8>>,
-    /// Bytes that wait there.
+    /// Bytes queued in `out`.
     waiting: AtomicUsize,
     next: AtomicU64,
-    /// Requests of the plugin that have no answer yet.
+    /// The total weight of the plugin's in-flight requests.
     calls: AtomicUsize,
-    /// It has asked too much once.
+    /// Whether the plugin's CPU priority has been lowered.
     stands_back: AtomicBool,
-    /// When the connection began, and whether the plugin has.
+    /// When the connection was accepted.
     pub(super) since: Instant,
     pub(super) beginning: Beginning,
-    /// `None`: it is over.
+    /// `None` once closed.
     asked: Mutex<Option<HashMap<u64, Asked>>>,
 }
 
 impl Link {
-    /// A connection that was accepted, and what is to be written to it ([`Self::write`]).
+    /// Wraps an accepted socket and returns the queue to pass to [`Self::write`].
     pub(super) fn new(socket: UnixStream) -> io::Result<(Self, Receiver<Vec<u8>>)> {
         socket.set_read_timeout(Some(FRAME_MAX))?;
         socket.set_write_timeout(Some(FRAME_MAX))?;
@@ -157,12 +157,12 @@ impl Link {
         Ok((link, queue))
     }
 
-    /// Waits a moment for the plugin to say something; whether it has.
+    /// Polls the socket briefly and returns whether it is readable.
     fn wait(&self) -> io::Result<bool> {
         let timeout = PollTimeout::try_from(LOOK).unwrap_or(PollTimeout::ZERO);
         let mut fds = [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)];
         let count = match poll(&mut fds, timeout) {
-            // A signal came.
+            // Interrupted by a signal.
             Err(Errno::EINTR) => 0,
             count => count?,
         };
@@ -171,14 +171,14 @@ impl Link {
         Ok(count > 0)
     }
 
-    /// Sends a frame; `false`: too much waits already.
+    /// Enqueues a frame; `false` if the queue is full.
     pub(super) fn send(&self, frame: &Frame) -> bool {
         let frame = frame.encode();
         let waiting = self.waiting.load(Ordering::Relaxed);
         (waiting == 0 || waiting + frame.len() <= QUEUE_SIZE_MAX) && self.push(frame)
     }
 
-    /// The same however many bytes wait.
+    /// Enqueues a frame, ignoring the byte limit.
     fn push(&self, frame: Vec<u8>) -> bool {
         let size = frame.len();
         self.waiting.fetch_add(size, Ordering::Relaxed);
@@ -189,10 +189,10 @@ impl Link {
         is_sent
     }
 
-    /// Writes what waits, until the connection is over.
+    /// Writes queued frames until the connection closes.
     pub(super) fn write(&self, queue: &Receiver<Vec<u8>>) {
         let mut frames = Vec::new();
-        // An empty one is the last.
+        // An empty frame marks the end.
         while let Some(frame) = queue.recv().ok().filter(|frame| !frame.is_empty()) {
             frames.extend(frame);
             let mut is_last = false;
@@ -204,7 +204,7 @@ impl Link {
                 frames.extend(frame);
             }
             if (&self.socket).write_all(&frames).is_err() {
-                // Whoever reads hears of it.
+                // Shut the socket down so that the reader notices.
                 let _ = self.socket.shutdown(Shutdown::Both);
                 return;
             }
@@ -217,14 +217,14 @@ impl Link {
         }
     }
 
-    /// Asks something; the answer comes within `patience`, or word that there is none.
+    /// Sends a request. The callback receives the response or an error within `timeout`.
     pub(super) fn ask(&self, path: &str, body: Bytes, patience: Duration, answer: Answer) {
         if let Some(id) = self.expect(patience, answer) {
             self.request(id, path, body);
         }
     }
 
-    /// The same as soon as the plugin has begun.
+    /// Like [`Self::call`], but sends only once the plugin is ready.
     pub(super) fn ask_begun(
         self: &Arc<Self>,
         path: &'static str,
@@ -237,7 +237,7 @@ impl Link {
         }
     }
 
-    /// Somebody waits for an answer from now on. `None`: he has it already.
+    /// Registers a pending request. Returns `None` if the callback has already received an error.
     fn expect(&self, patience: Duration, answer: Answer) -> Option<u64> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let refused = {
@@ -258,7 +258,7 @@ impl Link {
         Some(id)
     }
 
-    /// Asks what an answer is expected to, if somebody still waits for it.
+    /// Sends a request if it is still pending.
     fn request(&self, id: u64, path: &str, body: Bytes) {
         let is_expected = {
             let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
@@ -269,7 +269,7 @@ impl Link {
         }
     }
 
-    /// The plugin asks something; `false`: too much is under way.
+    /// Admits a request from the plugin; `false` if too many are in flight.
     pub(super) fn begin_call(&self, size: usize) -> bool {
         let may_begin = self.calls.fetch_add(call_weight(size), Ordering::Relaxed) < CALLS_MAX;
         if !may_begin {
@@ -281,18 +281,19 @@ impl Link {
         may_begin
     }
 
-    /// Answers it.
+    /// Responds to an admitted request.
     pub(super) fn end_call(&self, id: u64, size: usize, said: Result<Bytes, AskError>) {
         self.calls.fetch_sub(call_weight(size), Ordering::Relaxed);
         self.respond(id, said);
     }
 
-    /// Refuses a request. Who asks faster than it reads is heard when it has read.
+    /// Rejects a request. Blocks on a full queue, which applies backpressure to a plugin that does
+    /// not read.
     pub(super) fn refuse(&self, id: u64, why: &str) {
         let body = why.to_owned().into();
         let frame = Frame::Response { id, status: Status::Failed, body }.encode();
         self.waiting.fetch_add(frame.len(), Ordering::Relaxed);
-        // A connection that is over needs none.
+        // The connection may be closed.
         let _ = self.out.send(frame);
     }
 
@@ -303,13 +304,13 @@ impl Link {
             Err(error) => (Status::Failed, error.to_string().into()),
         };
         if !self.send(&Frame::Response { id, status, body }) {
-            // It hears at least that.
+            // Send a small error instead.
             let body = "too much waits to be read".into();
             self.push(Frame::Response { id, status: Status::Failed, body }.encode());
         }
     }
 
-    /// A response has come; one that comes too late finds nobody.
+    /// Completes a pending request; late responses are ignored.
     pub(super) fn on_response(&self, id: u64, said: Result<Bytes, AskError>) {
         let asked = {
             let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
@@ -338,11 +339,11 @@ impl Link {
         self.asked.lock().unwrap_or_else(PoisonError::into_inner).is_none()
     }
 
-    /// The connection is over: nobody waits for it any more.
+    /// Closes the connection and fails all pending requests.
     pub(super) fn close(&self) {
-        // It may be gone already.
+        // The socket may already be closed.
         let _ = self.socket.shutdown(Shutdown::Both);
-        // Whoever writes what still waits finds nobody.
+        // If the queue is full, the writer exits on its next failed write.
         let _ = self.out.try_send(Vec::new());
         let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner).take();
         for Asked { answer, .. } in asked.into_iter().flat_map(HashMap::into_values) {
@@ -352,20 +353,20 @@ impl Link {
     }
 }
 
-/// Has a process leave the processors to the server until it ends.
+/// Lowers the CPU priority of all threads of a process, for its remaining lifetime.
 fn stand_back(pid: i32) {
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     for task in tasks {
         let number = task.file_name().to_str().and_then(|name| name.parse().ok());
         let thread = number.and_then(Pid::from_raw);
         if thread.is_some() && getpriority_process(thread).is_ok_and(|now| now < NICENESS) {
-            // A kernel that refuses loses nothing else.
+            // Best effort.
             let _ = setpriority_process(thread, NICENESS);
         }
     }
 }
 
-/// What a response says.
+/// Converts a response to a result.
 pub(super) fn said(status: Status, body: Bytes) -> Result<Bytes, AskError> {
     match status {
         Status::Done => Ok(body),
@@ -381,14 +382,14 @@ mod tests {
 
     use super::*;
 
-    /// A link, its queue, and the plugin's end.
+    /// A connection, its queue and the plugin's socket.
     fn pair() -> (Arc<Link>, Receiver<Vec<u8>>, UnixStream) {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (link, queue) = Link::new(ours).unwrap();
         (Arc::new(link), queue, theirs)
     }
 
-    /// What becomes of a request.
+    /// Sends a request and returns a receiver for its result.
     fn ask(link: &Link, patience_ms: u64) -> Receiver<Result<Bytes, AskError>> {
         let (answer, answered) = flume::bounded(1);
         let answer = Box::new(move |said| answer.send(said).unwrap());

@@ -1,8 +1,8 @@
-//! What waits for a plugin, on disk, in its order: what was added is there after any end of the process or the machine,
-//! until the plugin has taken it.
+//! A durable FIFO queue for one plugin. Records survive process and machine crashes until the
+//! plugin acknowledges them.
 //!
-//! A log of records, cut into files that are named after the place where they begin, and beside them the place up to
-//! which all was taken. Two threads use it: one adds, the other tells the plugin.
+//! The queue is a log split into segments named by their start offset, plus a file with the
+//! committed offset. One thread appends and another delivers.
 
 use std::{
     collections::VecDeque,
@@ -19,19 +19,19 @@ use std::{
 
 use bytes::Bytes;
 
-/// Size (4), checksum of the rest (4) and Unix ms (8) stand before a body, little-endian.
+/// The record header, little-endian: size (4), checksum of the rest (4) and Unix ms (8).
 const HEAD: usize = 16;
-/// A file is followed by the next one at this size.
+/// The size at which a new segment starts.
 const FILE_SIZE_MAX: u64 = 16 << 20;
-/// Of what was taken so much may stay while nothing waits.
+/// Consumed bytes that an empty queue may keep on disk.
 const REST_SIZE_MAX: u64 = 1 << 20;
-/// How often the same ones are told again because somebody has died over them: half an hour of a plugin that rests longer
-/// and longer.
+/// Maximum redeliveries of the same records after plugin crashes: about half an hour with restart
+/// backoff.
 const REWINDS_MAX: u32 = 60;
-/// Where it stands up to which all was taken.
+/// The file that stores the committed offset.
 const TAKEN: &str = "taken";
 
-/// See the module.
+/// A durable queue of records.
 #[derive(Debug)]
 pub(super) struct Mailbox {
     folder: PathBuf,
@@ -39,38 +39,39 @@ pub(super) struct Mailbox {
     taken: File,
     state: Mutex<State>,
     is_news: Condvar,
-    /// Bytes that wait, in all mailboxes.
+    /// Undelivered bytes across all queues.
     waiting: Arc<AtomicU64>,
 }
 
 #[derive(Debug)]
 struct State {
-    /// Where the files begin, the oldest first.
+    /// The start offsets of the segments, oldest first.
     begins: VecDeque<u64>,
-    /// The last one.
+    /// The active segment.
     file: Arc<File>,
     end: u64,
-    /// What comes next.
+    /// The offset of the next record to deliver.
     at: u64,
-    /// What was taken stays for a while: whoever took it may die over it. When, and up to where.
+    /// Expiry times and end offsets of acknowledged records, retained in case the plugin crashes
+    /// while processing them.
     lingering: VecDeque<(Instant, u64)>,
-    /// All before it is done for good.
+    /// Records before this offset are never redelivered.
     done: u64,
-    /// Where it was rewound to last, and how often in a row.
+    /// The offset of the last rewind and the number of consecutive rewinds to it.
     rewound: (u64, u32),
-    /// Changes when something was added, or somebody knocks.
+    /// Incremented by each append and notification.
     news: u64,
     is_over: bool,
 }
 
-/// A record.
+/// A queued message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Letter {
     pub unix_ms: i64,
     pub body: Bytes,
 }
 
-/// Some that follow each other, and where they end.
+/// Consecutive records and their end offset.
 #[derive(Debug, Default)]
 pub(super) struct Letters {
     pub letters: Vec<Letter>,
@@ -85,12 +86,12 @@ fn create(folder: &Path, begin: u64) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(true).mode(0o600);
     let file = options.open(path_of(folder, begin))?;
-    // The name is to be there, too.
+    // Make the directory entry durable.
     File::open(folder)?.sync_all()?;
     Ok(file)
 }
 
-/// Reads a record at the beginning of these bytes. `None`: it is not whole.
+/// Decodes the first record; `None` if it is truncated or corrupt.
 fn read_letter(bytes: &Bytes) -> Option<(Letter, usize)> {
     let (size, rest) = bytes.split_first_chunk::<4>()?;
     let (checksum, rest) = rest.split_first_chunk::<4>()?;
@@ -121,7 +122,7 @@ fn size_of(bytes: &[u8]) -> u64 {
 }
 
 impl Mailbox {
-    /// Opens the one in this folder, which may hold so much.
+    /// Opens or creates the queue in `dir`, limited to `size_max` bytes.
     pub(super) fn open(
         folder: PathBuf,
         size_max: u64,
@@ -142,7 +143,7 @@ impl Mailbox {
             Some(begin) => {
                 let path = path_of(&folder, *begin);
                 let file = OpenOptions::new().read(true).write(true).open(&path)?;
-                // What was being written when the machine stopped was promised to nobody.
+                // Truncate a torn tail, which was never acknowledged.
                 let bytes = Bytes::from(fs::read(path)?);
                 let mut size = 0;
                 while let Some((_, more)) = read_letter(&bytes.slice(size..)) {
@@ -157,7 +158,7 @@ impl Mailbox {
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let taken = options.open(folder.join(TAKEN))?;
         let mut told = [0; 8];
-        // A new one says nothing.
+        // A new cursor file is empty.
         let done = taken.read_exact_at(&mut told, 0).map_or(0, |()| u64::from_le_bytes(told));
         let first = begins.front().copied().unwrap_or(end);
         let done = done.clamp(first, end);
@@ -182,7 +183,7 @@ impl Mailbox {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps these, and comes back when the disk has them. Gives how many others had to go for them.
+    /// Appends and syncs records. Returns the number of older records evicted.
     pub(super) fn add(&self, unix_ms: i64, bodies: &[Vec<u8>]) -> io::Result<u64> {
         let mut bytes = Vec::new();
         bodies.iter().try_for_each(|body| write_letter(unix_ms, body, &mut bytes))?;
@@ -200,7 +201,7 @@ impl Mailbox {
         let (missed, file) = (self.make_room(&mut state), state.file.clone());
         drop(state);
         if let Err(error) = file.sync_data() {
-            // It is told all the same. To keep it again would tell it twice.
+            // The records are still delivered; a retry would duplicate them.
             let folder = self.folder.display();
             tracing::error!("{folder} may forget messages if the machine fails: {error}");
         }
@@ -213,7 +214,8 @@ impl Mailbox {
         Ok(())
     }
 
-    /// Lets the oldest go if there is too much; how many were yet to be told.
+    /// Evicts the oldest segments above the size limit. Returns the number of undelivered records
+    /// lost.
     fn make_room(&self, state: &mut State) -> u64 {
         let mut missed = 0;
         while let (Some(first), Some(next)) = (state.begins.front(), state.begins.get(1).copied())
@@ -236,7 +238,7 @@ impl Mailbox {
         state.at = at;
     }
 
-    /// What comes next: so many, or about so much. What has gone bad on the disk is left out.
+    /// Reads up to `count_max` records or about `size_max` bytes, skipping corrupt data.
     pub(super) fn read(&self, count_max: usize, size_max: u64) -> Letters {
         self.read_from(&self.state(), count_max, size_max)
     }
@@ -276,15 +278,15 @@ impl Mailbox {
                 found.end = file_end;
                 return found;
             }
-            // The first one is larger.
+            // The first record exceeds `size_max`.
             size = file_end - found.end;
         }
     }
 
-    /// All up to there has been told. It stays for a while, or not.
+    /// Acknowledges records up to `end`, retaining them for `linger`.
     pub(super) fn take(&self, end: u64, linger: Duration) {
         let mut state = self.state();
-        // What had to go meanwhile is behind it.
+        // Eviction may have advanced the read offset.
         let end = end.max(state.at);
         self.move_to(&mut state, end);
         if linger.is_zero() {
@@ -297,7 +299,7 @@ impl Mailbox {
         self.settle();
     }
 
-    /// What cannot be read is behind it.
+    /// Skips unreadable data up to `end`.
     pub(super) fn pass(&self, end: u64) {
         let mut state = self.state();
         let end = end.max(state.at);
@@ -307,7 +309,7 @@ impl Mailbox {
         }
     }
 
-    /// What has lingered goes. Gives when the next does.
+    /// Commits the records whose linger time has expired. Returns the next expiry.
     pub(super) fn settle(&self) -> Option<Instant> {
         let (mut state, now) = (self.state(), Instant::now());
         while let Some((_, end)) = state.lingering.pop_front_if(|(until, _)| *until <= now) {
@@ -317,9 +319,9 @@ impl Mailbox {
         state.lingering.front().map(|(until, _)| *until)
     }
 
-    /// What is done goes from the disk.
+    /// Stores the committed offset and deletes consumed segments.
     fn forget(&self, state: &mut State) {
-        // Should it fail, some are told twice.
+        // A failure only causes duplicate deliveries.
         if let Err(error) = self.taken.write_all_at(&state.done.to_le_bytes(), 0) {
             tracing::warn!("{}: {error}", self.folder.display());
         }
@@ -333,13 +335,14 @@ impl Mailbox {
         while let (Some(first), Some(next)) = (state.begins.front(), state.begins.get(1))
             && *next <= state.done
         {
-            // It is looked for again when the mailbox is opened.
+            // A leftover segment is found again when the queue is reopened.
             let _ = fs::remove_file(path_of(&self.folder, *first));
             state.begins.pop_front();
         }
     }
 
-    /// Whoever took what lingers has died: it is told again, unless that has happened too often. Gives how many never are.
+    /// Redelivers lingering records after a plugin crash, unless the rewind limit is reached.
+    /// Returns the number dropped.
     pub(super) fn rewind(&self) -> u64 {
         let mut state = self.state();
         let done = state.done;
@@ -367,18 +370,18 @@ impl Mailbox {
         missed
     }
 
-    /// Changes with all that happens here.
+    /// The change counter for [`Self::wait`].
     pub(super) fn news(&self) -> u64 {
         self.state().news
     }
 
-    /// Has whoever waits look again.
+    /// Wakes the consumer.
     pub(super) fn knock(&self) {
         self.state().news += 1;
         self.is_news.notify_all();
     }
 
-    /// Nobody uses it any more, and what it holds is forgotten.
+    /// Closes the queue and deletes its files.
     pub(super) fn end(&self) {
         let mut state = self.state();
         let end = state.end;
@@ -391,7 +394,8 @@ impl Mailbox {
         }
     }
 
-    /// Waits for other news than these, for at most so long. `false`: it is over.
+    /// Waits until the version differs from `seen` or the deadline passes. Returns `false` if the
+    /// queue is closed.
     pub(super) fn wait(&self, seen: u64, until: Option<Instant>) -> bool {
         let mut state = self.state();
         while state.news == seen && !state.is_over {
@@ -424,7 +428,7 @@ mod tests {
         assert_eq!(mailbox.add(7, &bodies).unwrap(), 0);
     }
 
-    /// What comes next, and up to where.
+    /// The next payloads and their end offset.
     fn read(mailbox: &Mailbox, count: usize) -> (Vec<String>, u64) {
         let Letters { letters, end } = mailbox.read(count, 64);
         assert!(letters.iter().all(|letter| letter.unix_ms == 7));
@@ -442,7 +446,7 @@ mod tests {
         mailbox.take(end, Duration::ZERO);
         let (words, end) = read(&mailbox, 1);
         assert_eq!(words, ["b"]);
-        // It lingers: whoever has it may die over it.
+        // The record lingers in case the plugin crashes.
         mailbox.take(end, Duration::from_hours(1));
         assert_eq!(read(&mailbox, 9).0, ["c"]);
         for _ in 0..REWINDS_MAX {
@@ -455,7 +459,7 @@ mod tests {
         drop(mailbox);
         let last = folder.path().join("box").join("00000000000000000000");
         let size = fs::metadata(&last).unwrap().len();
-        // The machine stopped while it wrote.
+        // Simulate a torn write.
         let file = OpenOptions::new().write(true).open(last).unwrap();
         file.write_all_at(&[9, 0, 0, 0, 1], size).unwrap();
         let mailbox = open(folder.path());
@@ -479,7 +483,7 @@ mod tests {
         assert_eq!(files(), 2);
         let mut count = 0;
         loop {
-            // None is small enough for this.
+            // Every record exceeds this size limit.
             let Letters { letters, end } = mailbox.read(3, 1 << 10);
             if letters.is_empty() {
                 break;

@@ -1,11 +1,11 @@
-//! What stands in the frames of plugins: Protocol Buffers, as v2.2.5's SDK has them (docs/plugins.md#messages).
+//! The Protocol Buffers messages of v2.2.5's plugin SDK (docs/plugins.md#messages).
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
 use prost::Message;
 
-/// A plugin says what it is.
+/// A plugin's registration request.
 #[derive(Clone, PartialEq, Message)]
 pub struct PluginInfo {
     #[prost(string, tag = "1")]
@@ -27,7 +27,7 @@ pub struct PluginInfo {
     pub config_template: Option<ConfigTemplate>,
 }
 
-/// What can be set of it.
+/// The settings that a plugin declares.
 #[derive(Clone, PartialEq, Message)]
 pub struct ConfigTemplate {
     #[prost(message, repeated, tag = "1")]
@@ -45,7 +45,7 @@ pub struct Field {
     pub label: String,
 }
 
-/// What it hears then.
+/// The response to a registration.
 #[derive(Clone, PartialEq, Message)]
 pub struct Started {
     #[prost(uint64, tag = "1")]
@@ -76,26 +76,26 @@ pub struct Conn {
     pub device_level: u32,
 }
 
-/// A SEND that is judged, and back with another payload or reason.
+/// A SEND to moderate. The plugin returns it, optionally with a new payload or reason.
 #[derive(Clone, PartialEq, Message)]
 pub struct SendPacket {
     #[prost(string, tag = "1")]
     pub from_uid: String,
-    /// As the client has written it.
+    /// As sent by the client.
     #[prost(string, tag = "2")]
     pub channel_id: String,
     #[prost(uint32, tag = "3")]
     pub channel_type: u32,
     #[prost(bytes = "bytes", tag = "4")]
     pub payload: Bytes,
-    /// 0 and 1: it goes on.
+    /// 0 and 1 accept the message.
     #[prost(uint32, tag = "5")]
     pub reason: u32,
     #[prost(message, optional, tag = "6")]
     pub conn: Option<Conn>,
 }
 
-/// A request under `/plugins/NO/`, or of another plugin.
+/// An HTTP request under `/plugins/NO/`, or from another plugin.
 #[derive(Clone, PartialEq, Message)]
 pub struct HttpRequest {
     #[prost(string, tag = "1")]
@@ -111,10 +111,10 @@ pub struct HttpRequest {
     pub body: Bytes,
 }
 
-/// Its answer.
+/// A plugin's HTTP response.
 #[derive(Clone, PartialEq, Message)]
 pub struct HttpResponse {
-    /// 0: nothing was said, 200.
+    /// 0 (unset) means 200.
     #[prost(int32, tag = "1")]
     pub status: i32,
     #[prost(map = "string, string", tag = "2")]
@@ -134,7 +134,7 @@ pub struct Header {
     pub sync_once: bool,
 }
 
-/// A message to be sent, or the first words of a stream.
+/// A message to send, or the initial content of a stream.
 #[derive(Clone, PartialEq, Message)]
 pub struct SendReq {
     #[prost(message, optional, tag = "1")]
@@ -157,7 +157,7 @@ pub struct SendResp {
     pub message_id: i64,
 }
 
-/// A message that is stored.
+/// A stored message.
 #[derive(Clone, PartialEq, Message)]
 pub struct Stored {
     #[prost(int64, tag = "1")]
@@ -171,7 +171,7 @@ pub struct Stored {
     pub timestamp: u32,
     #[prost(string, tag = "7")]
     pub from: String,
-    /// As it is stored.
+    /// The stored channel ID.
     #[prost(string, tag = "8")]
     pub channel_id: String,
     #[prost(uint32, tag = "9")]
@@ -182,21 +182,21 @@ pub struct Stored {
     pub payload: Bytes,
 }
 
-/// What a plugin with `PersistAfter` hears.
+/// The argument of `PersistAfter`.
 #[derive(Clone, PartialEq, Message)]
 pub struct MessageBatch {
     #[prost(message, repeated, tag = "1")]
     pub messages: Vec<Stored>,
 }
 
-/// A message for a user who is bound to the plugin.
+/// A message for a user bound to the plugin.
 #[derive(Clone, PartialEq, Message)]
 pub struct RecvPacket {
     #[prost(string, tag = "1")]
     pub from_uid: String,
     #[prost(string, tag = "2")]
     pub to_uid: String,
-    /// As the sender has written it.
+    /// As addressed by the sender.
     #[prost(string, tag = "3")]
     pub channel_id: String,
     #[prost(uint32, tag = "4")]
@@ -205,7 +205,7 @@ pub struct RecvPacket {
     pub payload: Bytes,
 }
 
-/// From where on a channel is wanted, and in the answer what is there.
+/// A range of a channel's history; the response includes the messages.
 #[derive(Clone, PartialEq, Message)]
 pub struct ChannelMessages {
     #[prost(string, tag = "1")]
@@ -232,7 +232,7 @@ pub struct MessagesResp {
     pub channels: Vec<ChannelMessages>,
 }
 
-/// A channel by its stored id.
+/// A channel, by its stored ID.
 #[derive(Clone, PartialEq, Message)]
 pub struct Channel {
     #[prost(string, tag = "1")]
@@ -277,7 +277,7 @@ pub struct Node {
 pub struct Slot {
     #[prost(uint32, tag = "1")]
     pub id: u32,
-    /// 0: there is none.
+    /// 0: no leader.
     #[prost(uint64, tag = "2")]
     pub leader: u64,
     #[prost(uint32, tag = "3")]
@@ -286,7 +286,7 @@ pub struct Slot {
     pub replicas: Vec<u64>,
 }
 
-/// Which nodes lead these.
+/// A request for the leaders of these channels.
 #[derive(Clone, PartialEq, Message)]
 pub struct BelongNodeReq {
     #[prost(message, repeated, tag = "1")]
@@ -307,13 +307,13 @@ pub struct BelongNodes {
     pub nodes: Vec<BelongNodeResp>,
 }
 
-/// An HTTP request for a plugin of any node.
+/// An HTTP request for a plugin on any node.
 #[derive(Clone, PartialEq, Message)]
 pub struct ForwardReq {
-    /// Empty: the plugin that asks.
+    /// Empty: the calling plugin.
     #[prost(string, tag = "1")]
     pub plugin_no: String,
-    /// 0: this one.
+    /// 0: the local node.
     #[prost(int64, tag = "2")]
     pub to_node_id: i64,
     #[prost(message, optional, tag = "3")]
@@ -359,7 +359,7 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    /// The bytes of v2.2.5's SDK, by its field numbers.
+    /// The expected bytes use the field numbers of v2.2.5's SDK.
     #[test]
     fn messages_have_the_numbers_of_v2s_plugins() {
         let info = PluginInfo {

@@ -1,14 +1,15 @@
-//! The host of plugins (docs/plugins.md): processes beside the server that speak v2.2.5's protocol over a unix socket.
+//! The plugin host (docs/plugins.md). Plugins are separate processes that use v2.2.5's protocol
+//! over a Unix socket.
 //!
 //! ```text
-//! folder ─► program: a process per file ─┐ --socket
-//!                                        ▼
-//!           link: a connection each ◄── socket      registry: who has been here, and how it is set
-//!                        ▲
-//!       post: what each is to hear, in mailboxes on disk
+//! directory ─► supervisor: one process per file ─┐ --socket
+//!                                                ▼
+//!            connection: one per plugin ◄── listener     registry: known plugins and their settings
+//!                         ▲
+//!            delivery: pending messages, in disk queues
 //! ```
-//! Nothing here is on the way of a message unless a plugin wants to judge it, and nothing of a plugin runs on a
-//! shard's thread. Whoever waits for a plugin waits for a bounded time, in a bounded queue.
+//! The host is on the message path only if a plugin moderates messages, and it never runs on a
+//! shard thread. Every wait for a plugin has a timeout and a bounded queue.
 
 mod begin;
 mod door;
@@ -51,55 +52,55 @@ pub use self::{
     registry::{Known, RegistryError},
 };
 
-/// How long a plugin may take to say that it has heard of its end, or of new settings.
+/// Timeout for a plugin to acknowledge a stop request or a configuration update.
 const TELL_MAX: Duration = Duration::from_secs(3);
-/// One that runs has said by then what it is.
+/// A running plugin is expected to register within this time.
 const SILENT_MAX_MS: i64 = 5_000;
 
-/// What the host goes by.
+/// Plugin host settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// This node's number.
+    /// This node's ID.
     pub node: u64,
-    /// Where the plugins' files are.
+    /// The plugin directory.
     pub folder: PathBuf,
-    /// Where the socket is to be, if somebody has said so: then it opens at once.
+    /// The configured socket path, opened at startup.
     pub socket: Option<PathBuf>,
-    /// Where it is otherwise, as soon as there is a plugin.
+    /// The default socket path, opened once a plugin is present.
     pub default_socket: Option<PathBuf>,
-    /// Plugins to be fetched.
+    /// URLs of plugins to download.
     pub install: Vec<String>,
     pub figures: Arc<Figures>,
 }
 
-/// Something that a plugin wants of the server.
+/// A request from a plugin to the server.
 pub struct Call {
     pub caller: Caller,
     pub path: String,
     pub body: Bytes,
-    /// Hears what becomes of it.
+    /// Receives the result.
     pub answer: Answer,
 }
 
-/// A plugin, as long as it keeps a connection. Cheap to clone.
+/// The plugin connection that sent a request. Cheap to clone.
 #[derive(Clone)]
 pub struct Caller {
-    /// Its number.
+    /// The plugin ID.
     pub no: String,
     link: Arc<Link>,
 }
 
 impl Caller {
-    /// Whether the connection is over.
+    /// Whether the connection is closed.
     pub fn is_gone(&self) -> bool {
         self.link.is_over()
     }
 }
 
-/// Who serves [`Call`]s, and hears which plugins there are. Called on threads of the host: nothing may wait there.
+/// Handles [`HostRequest`]s and plugin changes. Called on the host's threads, so it must not block.
 pub trait Server: Send + Sync {
     fn serve(&self, call: Call);
-    /// A plugin has come, gone or changed.
+    /// Called when a plugin connects, disconnects or changes.
     fn changed(&self);
 }
 
@@ -114,34 +115,34 @@ struct Host {
     keeper: Keeper,
     /// Serializes configuration updates, so that a plugin receives the newest one last.
     configuring: Mutex<()>,
-    /// Nobody waits while it is held.
+    /// Never held across a blocking call.
     state: Mutex<State>,
 }
 
 struct State {
     registry: Registry,
-    /// Who is there, by number, with the connection.
+    /// Open connections by plugin ID.
     links: BTreeMap<String, Arc<Link>>,
 }
 
-/// A plugin as others see it.
+/// The status of a plugin.
 #[derive(Clone, Debug)]
 pub struct View {
     pub no: String,
     pub known: Known,
     pub is_there: bool,
     pub restarts: u64,
-    /// Why it was started again last, or cannot be.
+    /// The reason for the last restart or start failure.
     pub last_error: String,
-    /// Unix ms of its last start; 0: it does not run.
+    /// Start time in Unix ms; 0 if not running.
     pub started_ms: i64,
 }
 
 impl Plugins {
-    /// Looks for plugins from now on, and keeps them running.
+    /// Starts watching the directory and supervising its plugins.
     ///
     /// # Errors
-    /// The folder can't be used, or the system gives no thread.
+    /// The directory is unusable, or a thread cannot be spawned.
     pub fn start(settings: Settings, server: Box<dyn Server>) -> anyhow::Result<Self> {
         let named = || format!("the folder of plugins {}", settings.folder.display());
         let sandboxes = settings.folder.join("plugindata");
@@ -169,12 +170,12 @@ impl Plugins {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has the disk know what this node knows.
+    /// Writes the registry to disk.
     fn keep(&self) -> io::Result<()> {
         self.0.keeper.keep(|| self.state().registry.known.clone())
     }
 
-    /// All that this node knows, by number, and the files that fail, or run, and have not said theirs.
+    /// Lists the registered plugins by ID, then the files that fail or run without registering.
     pub fn list(&self) -> Vec<View> {
         let since = |file: &str| fs::metadata(self.0.settings.folder.join(file))?.modified();
         let programs = self.0.folder.all().into_iter();
@@ -214,10 +215,10 @@ impl Plugins {
         all
     }
 
-    /// The last lines that a plugin has written; `None`: nobody has this number.
+    /// A plugin's most recent output; `None` for an unknown ID.
     pub fn lines(&self, no: &str, count: usize) -> Option<Vec<Line>> {
         let name = self.state().registry.known.get(no).map(|known| known.name.clone());
-        // One that has never said its number is known by its file.
+        // An unregistered plugin is identified by its file name.
         let program = self.0.folder.shared_of(name.as_deref().unwrap_or(no));
         match program {
             Some(program) => Some(program.output.last(count)),
@@ -225,7 +226,7 @@ impl Plugins {
         }
     }
 
-    /// Sets a plugin, and tells it. Gives whether it is known.
+    /// Updates a plugin's settings and notifies it. Returns whether the plugin is known.
     pub fn configure(&self, no: &str, config: Map<String, Value>) -> Result<bool, RegistryError> {
         let _configuring = self.0.configuring.lock().unwrap_or_else(PoisonError::into_inner);
         let mut state = self.state();
@@ -248,22 +249,23 @@ impl Plugins {
         Ok(true)
     }
 
-    /// The file of a plugin; of one that has not said its number it is that itself.
+    /// A plugin's file name. For an unregistered plugin, that is its ID.
     fn file_of(&self, no: &str) -> String {
         let state = self.state();
         state.registry.known.get(no).map_or(no, |known| known.name.as_str()).to_owned()
     }
 
-    /// Ends a plugin, which is started again at once. Gives whether its file is kept running.
+    /// Restarts a plugin immediately. Returns whether its file is supervised.
     pub fn restart(&self, no: &str) -> bool {
         self.0.folder.stop(&self.file_of(no))
     }
 
-    /// Ends a plugin, removes its file and forgets it; its data stays. Gives whether it was known.
+    /// Stops a plugin and removes its file and registration, but not its data. Returns whether it
+    /// was known.
     pub fn uninstall(&self, no: &str) -> Result<bool, RegistryError> {
         let known = self.state().registry.known.get(no).cloned();
         let Some(known) = known else {
-            // One that fails has said no number.
+            // A failing plugin may never have registered.
             let is_kept = self.0.folder.shared_of(no).is_some();
             if is_kept {
                 self.0.folder.remove(&self.0.settings.folder, no)?;
@@ -283,7 +285,7 @@ impl Plugins {
         Ok(true)
     }
 
-    /// Who has this method, in the order of their priority, the lowest number first; with file and connection.
+    /// The ID, file and connection of each plugin with this method, by ascending priority value.
     fn with(&self, method: &str) -> Vec<(String, String, Option<Arc<Link>>)> {
         let state = self.state();
         let has_method = |known: &Known| known.methods.iter().any(|known| known == method);
@@ -294,13 +296,14 @@ impl Plugins {
         known.map(|(no, it)| (no.clone(), it.name.clone(), state.links.get(no).cloned())).collect()
     }
 
-    /// Who is there and has this method, in the order of their priority, the lowest number first.
+    /// The connected plugins with this method, by ascending priority value.
     pub fn with_method(&self, method: &str) -> Vec<String> {
         let there = self.with(method).into_iter().filter(|(_, _, link)| link.is_some());
         there.map(|(no, ..)| no).collect()
     }
 
-    /// The same with those who are to be there: their files are kept running, or another one that has their number.
+    /// Like [`Self::with_method`], but includes plugins expected to reconnect: their file, or
+    /// another with the same ID, is supervised.
     pub fn expected(&self, method: &str) -> Vec<String> {
         let expected = self.with(method).into_iter();
         let expected = expected.filter(|(no, file, link)| {
@@ -309,12 +312,12 @@ impl Plugins {
         expected.map(|(no, ..)| no).collect()
     }
 
-    /// Whether this file is there, and kept running.
+    /// Whether this plugin file exists, and is therefore supervised.
     fn is_kept(&self, file: &str) -> bool {
         folder::is_plugin(file) && self.0.settings.folder.join(file).exists()
     }
 
-    /// Since when a plugin is connected that has begun.
+    /// The connection time of a plugin that is ready.
     fn there_since(&self, no: &str) -> Option<Instant> {
         let state = self.state();
         state.links.get(no).filter(|link| link.beginning.is_over()).map(|link| link.since)
@@ -324,14 +327,14 @@ impl Plugins {
         &self.0.settings.figures
     }
 
-    /// Whether this number is known, and whether its plugin is there.
+    /// Whether a plugin is connected; `None` for an unknown ID.
     pub fn is_there(&self, no: &str) -> Option<bool> {
         let state = self.state();
         let is_there = || state.links.get(no).is_some_and(|link| !link.is_over());
         state.registry.known.contains_key(no).then(is_there)
     }
 
-    /// Asks a plugin. The answer comes within `patience`, on another thread.
+    /// Sends a request to a plugin. The callback runs within `timeout`, usually on another thread.
     pub fn ask(&self, no: &str, path: &str, body: Bytes, patience: Duration, answer: Answer) {
         let link = self.state().links.get(no).cloned();
         match link {
@@ -340,7 +343,7 @@ impl Plugins {
         }
     }
 
-    /// Has a plugin answer an HTTP request, as soon as it has begun.
+    /// Forwards an HTTP request to a plugin once it is ready.
     pub fn call(&self, no: &str, request: Bytes, patience: Duration, answer: Answer) {
         let link = self.state().links.get(no).cloned();
         match link {
@@ -349,12 +352,12 @@ impl Plugins {
         }
     }
 
-    /// Ends all plugins, and waits for them a bounded time.
+    /// Stops all plugins and waits for them, with a timeout.
     pub fn close(&self) {
         self.0.folder.close();
     }
 
-    /// The plugin of a file says what it is. Its number may be that of another file, as long as that is there.
+    /// Registers a supervised plugin. Fails while another installed file has the same ID.
     fn register_file(
         &self,
         link: &Arc<Link>,
@@ -368,7 +371,8 @@ impl Plugins {
         let was_refused =
             |refusal: Refusal| refusal.rival == Some((info.no.clone(), link.beginning.pid));
         if program.refusal().is_some_and(was_refused) {
-            // It has begun without its folder and its settings.
+            // It was rejected earlier and initialized without its sandbox and settings, so restart
+            // it.
             if let Some(known) = self.state().registry.known.get_mut(&info.no) {
                 known.name.clone_from(&info.name);
             }
@@ -381,7 +385,7 @@ impl Plugins {
         Ok(started)
     }
 
-    /// A plugin says what it is. The newest connection of a number is the one that counts.
+    /// Registers a plugin. The newest connection for an ID replaces any older one.
     fn register(&self, link: &Arc<Link>, info: &PluginInfo) -> Result<Started, RegistryError> {
         let no = info.no.clone();
         let mut state = self.state();
@@ -410,13 +414,13 @@ impl Plugins {
         Ok(Started { node_id, success: true, error: String::new(), sandbox, config })
     }
 
-    /// What a plugin hears that says what it is.
+    /// Handles `/plugin/start` and builds its response.
     fn greet(&self, link: &Arc<Link>, mut info: PluginInfo) -> Started {
         let pid = link.beginning.pid;
         let program = self.0.folder.program_of(pid);
         let greeted = match &program {
             Some((file, program)) => {
-                // It may call itself anything.
+                // Use the real file name, not the self-reported one.
                 info.name.clone_from(file);
                 self.register_file(link, &info, program)
             }
@@ -436,14 +440,14 @@ impl Plugins {
         })
     }
 
-    /// How the log calls the plugin of a file: by its number, once that is known.
+    /// The name for logs: the plugin ID if known, otherwise the file name.
     fn name_of(&self, file: &str) -> String {
         let state = self.state();
         let no = state.registry.known.iter().find(|(_, known)| known.name == file);
         no.map_or_else(|| file.to_owned(), |(no, _)| no.clone())
     }
 
-    /// Tells the plugin of a file that its time is over.
+    /// Sends a stop request to the plugin of a file.
     fn stop_file(&self, file: &str) {
         let no = self.name_of(file);
         let link = self.state().links.get(&no).cloned();
@@ -452,7 +456,7 @@ impl Plugins {
         }
     }
 
-    /// A connection is over.
+    /// Handles a closed connection.
     fn leave(&self, no: &str, link: &Arc<Link>) {
         let mut state = self.state();
         if state.links.get(no).is_some_and(|known| Arc::ptr_eq(known, link)) {
@@ -460,12 +464,13 @@ impl Plugins {
             tracing::info!(plugin = no, "it is gone");
         }
         drop(state);
-        // One that another has replaced may leave something, too.
+        // A replaced connection may also have left open streams.
         self.0.server.changed();
     }
 }
 
-/// What keeps a plugin away, or has last; `silent`: what is said of one that only runs.
+/// Explains why a plugin is not connected. `silent` is the message for one that runs without an
+/// error.
 fn trouble(program: &Shared, silent: &str) -> String {
     let started_ms = program.started_ms.load(Ordering::Relaxed);
     let is_silent = started_ms > 0 && now_ms() - started_ms >= SILENT_MAX_MS;
@@ -476,7 +481,7 @@ fn trouble(program: &Shared, silent: &str) -> String {
     }
 }
 
-/// Tells a plugin that its time is over.
+/// Sends a stop request, then closes the connection.
 fn stop(link: &Arc<Link>) {
     let told = link.clone();
     let answer = move |_| told.close();

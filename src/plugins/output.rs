@@ -1,4 +1,4 @@
-//! What plugins write to their output: into the log of the node, and the last lines for whoever asks
+//! Captures plugin stdout and stderr in the node's log and in a buffer for the API
 //! (docs/plugins.md#output).
 
 use std::{
@@ -8,11 +8,11 @@ use std::{
     time::{Instant, SystemTime, UNIX_EPOCH},
 };
 
-/// Lines that are kept of a plugin.
+/// Lines retained per plugin.
 const LINES_MAX: usize = 1_000;
-/// Bytes of a line; what is longer is cut into several.
+/// Maximum bytes per line; longer lines are split.
 const LINE_SIZE_MAX: u64 = 4 << 10;
-/// Lines of a plugin that the log takes in a second.
+/// Lines logged per second and stream.
 const RATE_MAX: u32 = 100;
 
 /// A line, as `GET /pluginlogs/NO` shows it.
@@ -20,7 +20,7 @@ const RATE_MAX: u32 = 100;
 pub struct Line {
     /// Counts up from 1.
     pub sequence: u64,
-    /// `stdout` or `stderr`; `server`: what the node says of the plugin.
+    /// `stdout`, `stderr`, or `server` for the node's messages about the plugin.
     pub stream: &'static str,
     pub unix_ms: i64,
     pub text: String,
@@ -50,18 +50,18 @@ impl Output {
         lines.last.push_back(Line { sequence, stream, unix_ms, text });
     }
 
-    /// The last so many, oldest first.
+    /// The last `count` lines, oldest first.
     pub(super) fn last(&self, count: usize) -> Vec<Line> {
         let lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         lines.last.iter().skip(lines.last.len().saturating_sub(count)).cloned().collect()
     }
 
-    /// How many lines there were so far.
+    /// The total number of lines so far.
     pub(super) fn count(&self) -> u64 {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).count
     }
 
-    /// The last line on stderr after so many lines in all.
+    /// The last stderr line with a sequence number above `after`.
     pub(super) fn last_error(&self, after: u64) -> Option<String> {
         let lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut newest = lines.last.iter().rev().take_while(|line| line.sequence > after);
@@ -70,7 +70,7 @@ impl Output {
             .map(|it| it.text.clone())
     }
 
-    /// Follows a stream to its end. `plugin`: how the log names whose it is.
+    /// Reads a stream until EOF. `plugin` supplies the name for the log.
     pub(super) fn follow(
         &self,
         stream: &'static str,

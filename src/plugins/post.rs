@@ -1,5 +1,5 @@
-//! What plugins are to hear (docs/plugins.md#hearing): a [`Mailbox`] for each and each kind, and a thread that tells the
-//! plugin what is in it. One that is slow, or away, holds up nobody else.
+//! Delivers messages to plugins (docs/plugins.md#hearing). Each plugin has a [`DiskQueue`] and a
+//! worker thread per message kind, so a slow or offline plugin blocks no other.
 
 use std::{
     collections::BTreeMap,
@@ -20,41 +20,43 @@ use super::{
     now_ms,
 };
 
-/// What may wait for a plugin, of each kind. Beyond it the oldest go.
+/// Maximum bytes per queue; beyond it the oldest records are evicted.
 const WAITING_SIZE_MAX: u64 = 1 << 30;
-/// Messages that a plugin hears of at once, and their size.
+/// Maximum messages and bytes per batch.
 const BATCH_COUNT_MAX: usize = 100;
 const BATCH_SIZE_MAX: u64 = 1 << 20;
-/// How long a plugin has to take them.
+/// Timeout for a plugin to acknowledge a batch.
 const TAKE_MAX: Duration = Duration::from_secs(60);
-/// A plugin may take messages first and work on them later. Should it end within this time, it hears them again.
+/// A plugin may acknowledge messages before processing them. If it exits within this time, they are
+/// redelivered.
 const LINGER: Duration = Duration::from_secs(10);
-/// Nobody waits longer for the answer of a plugin that is away.
+/// Older messages for bound users are dropped, since the sender no longer expects a reply.
 const ANSWER_AGE_MAX_MS: i64 = 60_000;
-/// A message on which a plugin has ended so often is left out.
+/// A message is skipped after crashing its plugin this many times.
 const DEATHS_MAX: u32 = 5;
-/// Before a plugin for which too much waits is tried again, or a disk that fails.
+/// Delay before retrying a busy plugin or a failed disk write.
 const AGAIN: Duration = Duration::from_secs(1);
-/// How often that is tried while there is room. Then the mailbox is broken, and others are not to wait for it.
+/// Write attempts, unless the disk is full. The queue is then marked broken so that it does not
+/// block others.
 const TRIES_MAX: u32 = 5;
-/// How often a mailbox is told of that stays broken.
+/// Interval between log lines about a broken queue.
 const TELL_AGAIN: Duration = Duration::from_secs(60);
-/// The kind of a message for a bound user.
+/// The frame message type for a bound user's message.
 const RECEIVE: u32 = 3;
 
-/// What there is to hear. The bodies are those of the plugins' protocol.
+/// The kinds of queued messages. Bodies are encoded in the plugin protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Stored messages, a batch of one each: one batch after the other is one, too.
+    /// Stored messages, each a batch of one; concatenated batches form a valid batch.
     Stored,
-    /// Messages for users who are bound to the plugin and away.
+    /// Messages for offline users bound to the plugin.
     Received,
 }
 
 impl Kind {
     const ALL: [Self; 2] = [Self::Stored, Self::Received];
 
-    /// Who wants to hear it.
+    /// The plugin method that subscribes to this kind.
     pub fn method(self) -> &'static str {
         match self {
             Self::Stored => "PersistAfter",
@@ -70,26 +72,26 @@ impl Kind {
     }
 }
 
-/// What plugins have heard since the start, and asked.
+/// Plugin delivery and request counters since startup.
 #[derive(Debug, Default)]
 pub struct Figures {
-    /// Messages that plugins have heard of.
+    /// Messages delivered to plugins.
     pub told: AtomicU64,
-    /// Those that they never will: too many waited, or for too long, or a plugin ended on one again and again.
+    /// Messages dropped because of overflow, age or repeated plugin crashes.
     pub missed: AtomicU64,
-    /// Bytes that wait now.
+    /// Bytes currently queued.
     pub waiting: Arc<AtomicU64>,
-    /// What they have asked the server, and what was refused because too much was under way.
+    /// Requests from plugins, and those rejected by the in-flight limit.
     pub calls: AtomicU64,
     pub calls_refused: AtomicU64,
 }
 
-/// All mailboxes of a node. Cheap to clone.
+/// All plugin queues of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct Post {
     plugins: Plugins,
     mailboxes: Arc<Mutex<Mailboxes>>,
-    /// Those that take nothing, and when that was told last.
+    /// The queues that fail to append, and when each was last logged.
     broken: Arc<Mutex<BTreeMap<(Kind, String), Instant>>>,
 }
 
@@ -97,7 +99,7 @@ pub struct Post {
 type Mailboxes = BTreeMap<(Kind, String), Arc<Mailbox>>;
 
 impl Post {
-    /// Opens nothing yet. What waits for plugins that are not known any more goes.
+    /// Deletes the queues of unknown plugins. The others are opened lazily.
     pub fn new(plugins: &Plugins) -> Self {
         if let Err(error) = sweep(plugins) {
             tracing::warn!("what waits for plugins of before stays on the disk: {error}");
@@ -109,7 +111,7 @@ impl Post {
         self.mailboxes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A plugin has come, gone or changed.
+    /// Opens, wakes or deletes queues after a plugin change.
     pub fn follow(&self) {
         for kind in Kind::ALL {
             for no in self.plugins.expected(kind.method()) {
@@ -154,7 +156,7 @@ impl Post {
         Ok(mailbox)
     }
 
-    /// Has a plugin hear these, whatever ends meanwhile: comes back when the disk has them, or when its mailbox is broken.
+    /// Enqueues messages for a plugin. Returns once they are durable or the queue is marked broken.
     pub fn keep(&self, kind: Kind, no: &str, bodies: &[Vec<u8>]) {
         let name = (kind, no.to_owned());
         let missed = &self.plugins.figures().missed;
@@ -202,8 +204,8 @@ impl Post {
     }
 }
 
-/// Whether messages are to wait for a mailbox that fails. Somebody makes room on a disk; others are not held up by a mailbox
-/// that is broken.
+/// Whether to retry a failed append. A full disk is retried until space is freed; a broken queue
+/// must not block others.
 fn may_pass(error: io::ErrorKind, tries: u32, is_broken: bool) -> bool {
     let is_full = matches!(error, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
     is_full || (tries < TRIES_MAX && !is_broken)
@@ -227,15 +229,15 @@ fn sweep(plugins: &Plugins) -> io::Result<()> {
     Ok(())
 }
 
-/// Tells one plugin what is in one mailbox.
+/// Delivers one queue to its plugin.
 struct Courier {
     plugins: Plugins,
     no: String,
     kind: Kind,
     mailbox: Arc<Mailbox>,
-    /// The connection of the plugin: since when there is one.
+    /// The start time of the current connection, to detect a reconnect.
     visit: Option<Instant>,
-    /// How often it has ended while it was told something, and where the last of that stands.
+    /// The number of crashes during delivery, and the end offset of the records involved.
     deaths: u32,
     suspect: u64,
 }
@@ -252,7 +254,7 @@ impl Courier {
         }
     }
 
-    /// Tells what comes next. `Some`: nothing can be told before this time, or before there is news.
+    /// Delivers the next batch. `Some` means wait for a queue change or the optional deadline.
     fn go_on(&mut self) -> Option<Option<Instant>> {
         let Some(since) = self.plugins.there_since(&self.no) else {
             return Some(None);
@@ -268,12 +270,12 @@ impl Courier {
                 );
             }
         }
-        // One of them may be what it dies of.
+        // After a crash, deliver singly to isolate the message that caused it.
         let is_single = self.deaths > 0 || self.kind == Kind::Received;
         let count_max = if is_single { 1 } else { BATCH_COUNT_MAX };
         let Letters { letters, end } = self.mailbox.read(count_max, BATCH_SIZE_MAX);
         if letters.is_empty() {
-            // What cannot be read is behind it.
+            // Skip any unreadable data.
             self.mailbox.pass(end);
             return Some(self.mailbox.settle());
         }
@@ -312,14 +314,14 @@ impl Courier {
         let body: Vec<u8> = letters.iter().flat_map(|letter| letter.body.iter().copied()).collect();
         let (answer, answered) = flume::bounded(1);
         let answer = Box::new(move |said| {
-            // Somebody waits for it below.
+            // The receiver is waiting below.
             let _ = answer.send(said);
         });
         self.plugins.ask(&self.no, "/plugin/persist_after", body.into(), TAKE_MAX, answer);
         match answered.recv().unwrap_or(Err(AskError::Gone)) {
             Err(error @ (AskError::Gone | AskError::Busy)) => return Err(error),
             Err(error) => {
-                // It has heard of them.
+                // The plugin received the batch, so it is not retried.
                 let count = letters.len();
                 tracing::warn!(plugin = self.no, "of {count} stored message(s) it says: {error}");
             }
@@ -328,7 +330,7 @@ impl Courier {
         Ok(true)
     }
 
-    /// Nobody waits for an answer: v2's plugins give none. `false`: it is too late for one.
+    /// Sends a one-way message, since v2 plugins do not respond. Returns `false` if it has expired.
     fn tell_received(&self, letters: Vec<Letter>) -> Result<bool, AskError> {
         let oldest = now_ms() - ANSWER_AGE_MAX_MS;
         let Some(letter) = letters.into_iter().find(|letter| letter.unix_ms >= oldest) else {

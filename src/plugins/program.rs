@@ -1,7 +1,8 @@
-//! The process of a plugin (docs/plugins.md#processes): started, watched, started again when it ends, stopped.
+//! Supervises a plugin process (docs/plugins.md#processes): starts it, restarts it when it exits,
+//! and stops it.
 //!
-//! One thread for each file. Whatever happens comes to it through one queue: an order to stop, or the end of the
-//! process. It leads a process group of its own, of which nobody outlives it.
+//! Each file has one thread, which receives stop requests and exit notifications through one queue.
+//! The plugin leads its own process group, which is killed when it exits.
 
 use std::{
     fs, io,
@@ -27,27 +28,27 @@ use nix::{
 
 use super::{now_ms, output::Output};
 
-/// Between the end of a process and its next start: at least, and at most.
+/// Minimum and maximum restart backoff.
 const REST_MIN: Duration = Duration::from_secs(1);
 const REST_MAX: Duration = Duration::from_secs(30);
-/// A process that has run for so long begins anew with the shortest rest.
+/// The uptime after which the backoff resets.
 const STEADY: Duration = Duration::from_secs(60);
-/// How long one that is told to stop has, until SIGTERM, and from there until SIGKILL.
+/// Time from the stop request to SIGTERM, and from SIGTERM to SIGKILL.
 const STOP_MAX: Duration = Duration::from_secs(3);
 const TERM_MAX: Duration = Duration::from_secs(2);
-/// What it has written is read so long after its end.
+/// How long to wait for remaining output after an exit.
 const WORDS_MAX: Duration = Duration::from_secs(1);
-/// Somebody still writes to the file.
+/// Retry delay while the executable is open for writing.
 const BUSY: Duration = Duration::from_millis(500);
 
-/// What a plugin is started with.
+/// The launch parameters of a plugin.
 #[derive(Clone, Debug)]
 pub(super) struct Place {
-    /// Where its file is, and where it runs.
+    /// The directory of the executable, also its working directory.
     pub folder: PathBuf,
     pub file: String,
     pub socket: PathBuf,
-    /// Where its data may be.
+    /// The base directory for plugin data.
     pub sandbox: PathBuf,
 }
 
@@ -57,32 +58,33 @@ enum Happened {
     Ended,
 }
 
-/// A file that is kept running.
+/// The handle to a supervised plugin.
 pub(super) struct Program {
     events: Sender<Happened>,
     shared: Arc<Shared>,
     thread: Option<thread::JoinHandle<()>>,
 }
 
-/// What others see of it.
+/// Process state shared with other threads.
 #[derive(Default)]
 pub(super) struct Shared {
     pub output: Output,
-    /// How often it was started again.
+    /// The number of restarts.
     pub restarts: AtomicU64,
-    /// Unix ms of its last start; 0: it does not run.
+    /// Start time in Unix ms; 0 if not running.
     pub started_ms: AtomicI64,
-    /// The process of that start, which leads a group of the same number. Held while it is started: it may connect at once.
+    /// The PID, which is also the process group ID. Locked during spawn, because the plugin may
+    /// connect immediately.
     leader: Mutex<i32>,
     last_error: Mutex<String>,
     refusal: Mutex<Option<Refusal>>,
 }
 
-/// Why a plugin is not let in.
+/// A rejected registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub why: String,
-    /// The number that it wants, which another file has, and its process.
+    /// The plugin ID that another file already holds, and the rejected process.
     pub rival: Option<(String, i32)>,
 }
 
@@ -91,7 +93,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Shared {
-    /// Why it was started again last, or cannot be; empty: there was nothing.
+    /// The reason for the last restart or start failure; empty if none.
     pub(super) fn last_error(&self) -> String {
         lock(&self.last_error).clone()
     }
@@ -104,7 +106,7 @@ impl Shared {
         lock(&self.refusal).clone()
     }
 
-    /// It is not let in. It may come again and again, and is told of once.
+    /// Records a rejection. Repeated identical rejections are logged once.
     pub(super) fn refuse(&self, file: &str, refusal: Refusal) {
         let before = lock(&self.refusal).replace(refusal.clone());
         if before.is_none_or(|before| before.why != refusal.why) {
@@ -125,10 +127,11 @@ impl Shared {
 }
 
 impl Program {
-    /// Starts it and keeps it running. `ask_to_stop` tells it that its time is over; `name`: how the log calls it.
+    /// Starts supervising a plugin. `request_stop` sends it a stop request; `name` supplies its
+    /// name for the log.
     ///
     /// # Errors
-    /// The system gives no thread.
+    /// The thread cannot be spawned.
     pub(super) fn start(
         place: Place,
         ask_to_stop: impl Fn() + Send + 'static,
@@ -152,13 +155,13 @@ impl Program {
         &self.shared
     }
 
-    /// Tells it to end; [`Self::wait`] comes back when it has.
+    /// Requests a stop; [`Self::wait`] blocks until it completes.
     pub(super) fn stop(&self) {
-        // It may have ended.
+        // The supervisor may have exited.
         let _ = self.events.send(Happened::Stop);
     }
 
-    /// Whether it has ended and will not be started again.
+    /// Whether the plugin has exited and will not be restarted.
     pub(super) fn is_over(&self) -> bool {
         self.thread.as_ref().is_none_or(thread::JoinHandle::is_finished)
     }
@@ -180,7 +183,7 @@ struct Run {
 }
 
 impl Run {
-    /// Runs it until it is told to stop.
+    /// Runs and restarts the plugin until a stop is requested.
     fn keep(self) {
         let mut rest = REST_MIN;
         loop {
@@ -229,7 +232,7 @@ impl Run {
         }
     }
 
-    /// Whether the process ends in this time. It may be told to stop twice.
+    /// Whether the process exits within this time. Ignores repeated stop requests.
     fn ends_within(&self, time: Duration) -> bool {
         let end = Instant::now() + time;
         loop {
@@ -241,28 +244,29 @@ impl Run {
         }
     }
 
-    /// Waits; `false`: it is to stop.
+    /// Sleeps; returns `false` if a stop was requested.
     fn rests(&self, rest: Duration) -> bool {
         self.happened.recv_timeout(rest) == Err(RecvTimeoutError::Timeout)
     }
 
-    /// Follows a process to its end; `None`: it was told to stop.
+    /// Waits for the process to exit; `None` if a stop was requested.
     fn watch(&self, mut child: Child) -> io::Result<Option<ExitStatus>> {
         let pid = Pid::from_raw(process_of(&child));
         let followed = self.follow(&mut child, pid);
-        // Whoever it has started goes with it, and so does one that nobody can follow.
+        // Kill its descendants, and the process itself if monitoring failed.
         let _ = killpg(pid, Signal::SIGKILL);
         let status = child.wait()?;
         let (is_told, read) = followed?;
-        // Its last words come first. Somebody who has left its group may still hold a stream.
+        // Collect the remaining output first, with a timeout: a process that left the group may
+        // still hold a pipe.
         let _ = read.recv_timeout(WORDS_MAX);
         Ok((!is_told).then_some(status))
     }
 
-    /// Comes back when it has ended, or is to be killed. Gives whether it was told to stop, and who tells when all that it
-    /// has written is read.
+    /// Returns when the process has exited or must be killed. Yields whether a stop was requested,
+    /// and a channel that disconnects once all output is read.
     fn follow(&self, child: &mut Child, pid: Pid) -> io::Result<(bool, Receiver<()>)> {
-        // Told when both streams are read to their end.
+        // Disconnects when both streams reach EOF.
         let (reading, read) = flume::bounded::<()>(0);
         for (stream, from) in [
             ("stdout", child.stdout.take().map(|out| Box::new(out) as Box<dyn io::Read + Send>)),
@@ -279,7 +283,7 @@ impl Run {
         drop(reading);
         let events = self.events.clone();
         thread::Builder::new().name("plugin-end".into()).spawn(move || {
-            // It stays a zombie until it is waited for below: nobody else gets its number before.
+            // Leave it a zombie until `watch` reaps it, so that its PID cannot be reused.
             let _ = waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);
             let _ = events.send(Happened::Ended);
         })?;
@@ -288,7 +292,7 @@ impl Run {
             (self.ask_to_stop)();
             let mut has_ended = self.ends_within(STOP_MAX);
             if !has_ended {
-                // It may have gone this moment.
+                // The process may have just exited.
                 let _ = killpg(pid, Signal::SIGTERM);
                 has_ended = self.ends_within(TERM_MAX);
             }
@@ -300,12 +304,12 @@ impl Run {
     }
 }
 
-/// The number of a process, as signals want it: Linux gives none above 2^22.
+/// The PID as an `i32`; Linux PIDs do not exceed 2^22.
 fn process_of(child: &Child) -> i32 {
     i32::try_from(child.id()).unwrap_or(i32::MAX)
 }
 
-/// Ends the plugins of a server that was killed: they have run on. `sandbox`: what they were started with.
+/// Kills plugins left running by a killed server, identified by their `--sandbox` argument.
 pub(super) fn end_left(sandbox: &Path) {
     let Ok(processes) = fs::read_dir("/proc") else { return };
     for entry in processes.flatten() {
@@ -316,7 +320,7 @@ pub(super) fn end_left(sandbox: &Path) {
         let place = words.iter().position(|word| *word == b"--sandbox");
         let told = place.and_then(|place| words.get(place + 1));
         if told.is_some_and(|told| *told == sandbox.as_os_str().as_bytes()) {
-            // It leads its group, unless somebody else has started it.
+            // Only processes started by the server are expected to lead their group.
             if killpg(Pid::from_raw(pid), Signal::SIGKILL).is_ok() {
                 tracing::warn!(
                     "a plugin of a server that was killed still ran, process {pid}: it is ended"
@@ -342,8 +346,8 @@ fn spawn(Place { folder, file, socket, sandbox }: &Place) -> io::Result<Child> {
         .spawn()
 }
 
-/// The socket as a plugin in the folder is told of it. The SDK of v2.2.5 looks for it in lower case: where the path has
-/// capitals, the way from the folder may have none.
+/// The socket path to pass to a plugin. v2.2.5's SDK lower-cases it, so a relative path is used if
+/// that avoids upper-case letters.
 fn found_in_lower_case(socket: &Path, folder: &Path) -> PathBuf {
     let has_capitals = |path: &Path| path.to_string_lossy().contains(char::is_uppercase);
     let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
@@ -353,7 +357,7 @@ fn found_in_lower_case(socket: &Path, folder: &Path) -> PathBuf {
     if has_capitals(socket) && !has_capitals(&way) { way } else { socket.to_owned() }
 }
 
-/// A file that was copied or downloaded may lack the bit.
+/// A copied or downloaded file may lack the execute bit.
 fn make_executable(path: &Path) -> io::Result<()> {
     use std::os::unix::fs::PermissionsExt as _;
     let mut permissions = fs::metadata(path)?.permissions();
@@ -369,7 +373,7 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    /// A plugin that is a script, in a folder of its own.
+    /// Starts a shell script as a plugin in a temporary directory.
     fn start(script: &str) -> (tempfile::TempDir, Program) {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("a.wkp"), format!("#!/bin/sh\n{script}\n")).unwrap();
@@ -383,7 +387,7 @@ mod tests {
         (folder, program)
     }
 
-    /// The first lines that it has written, when there are so many.
+    /// Waits for the first `count` lines of output.
     fn lines(program: &Program, count: usize) -> Vec<String> {
         let end = Instant::now() + Duration::from_secs(30);
         loop {
@@ -431,7 +435,7 @@ mod tests {
         let end = Instant::now() + Duration::from_secs(30);
         loop {
             let stat = fs::read_to_string(format!("/proc/{child}/stat")).unwrap_or_default();
-            // Its parent is gone: whoever inherits it may take its time to wait for it.
+            // The orphan may stay a zombie until its new parent reaps it.
             if stat.is_empty() || stat.contains(") Z ") {
                 break;
             }

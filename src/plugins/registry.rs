@@ -1,4 +1,4 @@
-//! Which plugins a node knows, and how they are set: kept in a file beside theirs (docs/plugins.md#settings).
+//! The known plugins and their settings, stored in the plugin directory (docs/plugins.md#settings).
 
 use std::{
     collections::BTreeMap,
@@ -13,14 +13,14 @@ use serde_json::{Map, Value};
 
 use super::messages::{ConfigTemplate, PluginInfo};
 
-/// What a secret is shown as. Who sends that back leaves it as it is.
+/// The placeholder for a secret. Submitting it leaves the secret unchanged.
 pub(super) const HIDDEN: &str = "******";
-/// Plugins that a node remembers.
+/// Maximum registered plugins per node.
 const COUNT_MAX: usize = 256;
-/// The longest number: it names a folder.
+/// Maximum length of a plugin ID, which is used as a directory name.
 const NO_SIZE_MAX: usize = 128;
 
-/// A plugin that has been here.
+/// A registered plugin.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Known {
@@ -29,7 +29,7 @@ pub struct Known {
     pub version: String,
     pub priority: i32,
     pub methods: Vec<String>,
-    /// What can be set of it, in its order.
+    /// The declared settings, in order.
     pub fields: Vec<Setting>,
     pub config: Map<String, Value>,
     /// Unix ms.
@@ -37,7 +37,7 @@ pub struct Known {
     pub updated_ms: i64,
 }
 
-/// Something that can be set of a plugin.
+/// A setting declared by a plugin.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Setting {
@@ -48,13 +48,13 @@ pub struct Setting {
     pub label: String,
 }
 
-/// All of them, by number.
+/// All registered plugins, by ID.
 #[derive(Debug, Default)]
 pub(super) struct Registry {
     pub known: BTreeMap<String, Known>,
 }
 
-/// The file that they are kept in.
+/// The registry's file.
 #[derive(Debug)]
 pub(super) struct Keeper {
     path: PathBuf,
@@ -82,7 +82,7 @@ pub enum RegistryError {
 }
 
 impl Keeper {
-    /// Reads the file; without one nobody is known.
+    /// Loads the registry; a missing file means an empty one.
     pub(super) fn open(folder: &Path) -> io::Result<(Self, Registry)> {
         let path = folder.join("plugins.json");
         let known = match fs::read(&path) {
@@ -93,7 +93,8 @@ impl Keeper {
         Ok((Self { path, writing: Mutex::new(()) }, Registry { known }))
     }
 
-    /// Writes what `all` gives, whole or not at all. Only the server's user reads it: it has secrets.
+    /// Atomically writes the records returned by `all`. The file contains secrets, so only its
+    /// owner can read it.
     pub(super) fn keep(&self, all: impl FnOnce() -> BTreeMap<String, Known>) -> io::Result<()> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let draft = self.path.with_extension("new");
@@ -106,7 +107,7 @@ impl Keeper {
 }
 
 impl Registry {
-    /// A plugin says what it is. What was set of it before stays.
+    /// Registers a plugin, preserving its existing settings.
     pub(super) fn register(
         &mut self,
         info: &PluginInfo,
@@ -124,7 +125,7 @@ impl Registry {
         if self.known.len() >= COUNT_MAX && !self.known.contains_key(no) {
             return Err(RegistryError::TooMany);
         }
-        // Its file was another one's before, which is gone then.
+        // If the file belonged to another plugin ID, that plugin has been replaced.
         for (_, other) in self.known.iter_mut().filter(|(other, _)| *other != no) {
             if other.name == info.name {
                 other.name.clear();
@@ -149,7 +150,8 @@ impl Registry {
         self.known.get(no).ok_or(RegistryError::No)
     }
 
-    /// Sets a plugin: what is not named stays, `null` takes away. Gives all that is set of it then.
+    /// Merges settings: omitted ones are kept and `null` removes one. Returns the resulting
+    /// settings.
     pub(super) fn configure(
         &mut self,
         no: &str,
@@ -180,7 +182,7 @@ impl Registry {
 }
 
 impl Known {
-    /// What is set, for others to see.
+    /// The settings with secrets redacted.
     pub fn shown_config(&self) -> Map<String, Value> {
         let mut shown = self.config.clone();
         for setting in self.fields.iter().filter(|setting| setting.kind == "secret") {
@@ -193,7 +195,7 @@ impl Known {
 }
 
 impl Setting {
-    /// Whether a value is of its kind: v2.2.5's SDK stops reading at one that is not.
+    /// Whether a value has the declared type; v2.2.5's SDK stops parsing at a mismatch.
     fn takes(&self, value: &Value) -> bool {
         match self.kind.as_str() {
             "number" => value.is_number(),

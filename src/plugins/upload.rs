@@ -1,5 +1,5 @@
-//! Files that are to be plugins (docs/plugins.md#installing): written piece by piece beside the others, where nobody
-//! starts them, and there under their name when they are whole. One at a time.
+//! Stages plugin uploads, one at a time (docs/plugins.md#installing). Chunks go to a temporary file
+//! in the plugin directory, which is renamed when complete.
 
 use std::{
     collections::BTreeMap,
@@ -13,17 +13,17 @@ use std::{
 
 use jindou_api::{PLUGIN_PIECE_SIZE, PLUGIN_SIZE_MAX, PLUGIN_TOO_LARGE, is_plugin_name};
 
-/// What a file is called until it is whole.
+/// The file name of an incomplete upload.
 const DRAFT: &str = ".upload";
-/// One that nobody has touched for so long makes room for another.
+/// An upload idle for this long may be replaced by another.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// So much is written between two calls of fsync: one at the end would hold up whoever else waits for this disk.
+/// Bytes between fsyncs; a single large fsync would stall other users of the disk.
 const SYNC_SIZE: u64 = 1 << 20;
-/// How a program of Linux begins, and how much of it tells for which machines it is.
+/// The ELF magic, and the header length that identifies the architecture.
 const ELF: &[u8] = b"\x7fELF";
 const ELF_HEAD_SIZE: usize = 20;
 
-/// The file that comes at the moment.
+/// The upload in progress, if any.
 pub struct Uploads {
     folder: PathBuf,
     current: Mutex<Option<Current>>,
@@ -33,9 +33,9 @@ struct Current {
     id: u64,
     name: String,
     file: fs::File,
-    /// The sizes of the pieces that have come, by their places.
+    /// The sizes of the received chunks, by offset.
     pieces: BTreeMap<u64, u64>,
-    /// What the disk may not have yet.
+    /// Bytes written since the last fsync.
     unsynced: u64,
     touched: Instant,
     has_name: bool,
@@ -58,9 +58,9 @@ pub enum UploadError {
 }
 
 impl Uploads {
-    /// For this folder, which need not be there yet. What a node that has died left there goes.
+    /// Removes any upload left by a crash. The directory need not exist yet.
     pub fn new(folder: PathBuf) -> Self {
-        // Most nodes have left nothing.
+        // Usually there is none.
         let _ = fs::remove_file(folder.join(DRAFT));
         Self { folder, current: Mutex::new(None) }
     }
@@ -69,7 +69,7 @@ impl Uploads {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes a piece to its place; the first one begins the file, and the others come in any order.
+    /// Writes a chunk. Offset 0 starts the upload; the other chunks may arrive in any order.
     pub fn put(&self, id: u64, name: &str, offset: u64, piece: &[u8]) -> Result<(), UploadError> {
         let mut slot = self.current();
         if offset == 0 && slot.as_ref().is_none_or(|current| current.id != id) {
@@ -114,7 +114,7 @@ impl Uploads {
         Ok(Current { id, name, file, pieces, unsynced: 0, touched, has_name: false })
     }
 
-    /// Gives a whole file its name; from then on it is kept running.
+    /// Renames a complete upload into place, after which it is supervised.
     pub fn place(&self, id: u64, size: u64) -> Result<(), UploadError> {
         let mut slot = self.current();
         let current =
@@ -122,7 +122,7 @@ impl Uploads {
         let current = current.ok_or(UploadError::Broken)?;
         if !current.has_name {
             current.file.sync_all()?;
-            // A file that somebody may write to can't be started.
+            // Reopen read-only: a file open for writing cannot be executed.
             current.file = fs::File::open(self.folder.join(DRAFT))?;
             fs::rename(self.folder.join(DRAFT), self.folder.join(&current.name))?;
             fs::File::open(&self.folder)?.sync_all()?;
@@ -133,7 +133,7 @@ impl Uploads {
         Ok(())
     }
 
-    /// A piece of it, for another node.
+    /// Reads a chunk for another node.
     pub fn read(&self, id: u64, offset: u64) -> Result<Vec<u8>, UploadError> {
         let mut slot = self.current();
         let current = slot.as_mut().filter(|current| current.id == id);
@@ -146,20 +146,20 @@ impl Uploads {
         Ok(piece)
     }
 
-    /// Makes room for the next one. A file without its name is removed.
+    /// Ends the upload, deleting the file unless it was committed.
     pub fn end(&self, id: u64) {
         let mut slot = self.current();
         if let Some(current) = slot.take_if(|current| current.id == id)
             && !current.has_name
         {
-            // The next one does it, if need be.
+            // On failure, the next upload removes it.
             let _ = fs::remove_file(self.folder.join(DRAFT));
         }
     }
 }
 
 impl Current {
-    /// How large the file is; `None`: something is missing in it.
+    /// The file size; `None` if there are gaps.
     fn size(&self) -> Option<u64> {
         let mut end = 0;
         self.pieces
@@ -169,14 +169,14 @@ impl Current {
     }
 }
 
-/// Whether a file that begins so can be started here: a script, or what is built for the same machines as the server.
+/// Whether the first bytes indicate a script, or an ELF binary for the server's architecture.
 fn is_program(first: &[u8]) -> io::Result<bool> {
     if first.starts_with(b"#!") {
         return Ok(true);
     }
     let mut own = [0; ELF_HEAD_SIZE];
     fs::File::open("/proc/self/exe")?.read_exact(&mut own)?;
-    // Class and byte order, then the kind of machine.
+    // ELF class and byte order, then the machine type.
     let machine = |head: &[u8]| Some((head.get(4..6)?.to_vec(), head.get(18..20)?.to_vec()));
     Ok(first.starts_with(ELF) && machine(first) == machine(&own))
 }
@@ -200,7 +200,7 @@ mod tests {
         uploads.put(1, "a.wkp", 10, b"echo").unwrap();
         assert!(matches!(uploads.place(1, 14), Err(UploadError::Broken)));
         uploads.put(1, "a.wkp", 6, b"/sh\n").unwrap();
-        // What is not answered comes again.
+        // An unacknowledged chunk may be resent.
         uploads.put(1, "a.wkp", 10, b"echo").unwrap();
         assert!(matches!(uploads.put(2, "b.wkp", 0, b"#!"), Err(UploadError::Busy)));
         assert!(matches!(uploads.place(1, 15), Err(UploadError::Broken)));

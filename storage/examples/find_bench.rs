@@ -1,11 +1,10 @@
-//! What it costs that messages can be found by id and client number, and how long that takes.
+//! Measures the write cost and lookup latency of the message index.
 //!
 //! ```text
 //! cargo run --release -p jindou-storage --example find_bench -- [messages] [dir]
 //! ```
 //!
-//! The state lane stores messages of 64 channels in 64 slots, 5 to an entry; then single ones are
-//! looked up, at random places.
+//! Stores messages in 64 channels across 64 Raft groups, five per entry, then looks up random ones.
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a measurement")]
 
@@ -93,7 +92,7 @@ fn place(entry: u64) -> (SlotId, ChannelId) {
     (SlotId(u16::try_from(slot).unwrap()), ChannelId::new(format!("channel-{slot}"), 2))
 }
 
-/// As the ids of a node: they count up.
+/// Increasing, like real message IDs.
 fn id_of(number: u64) -> i64 {
     i64::try_from(1_700_000_000_000_000 + number).unwrap() << 10
 }
@@ -131,7 +130,7 @@ fn persist(entry: u64) -> Persist {
     Persist { slot, applied: LogId { term: 1, node: 1, index }, rows: rows.collect() }
 }
 
-/// What this process has used so far, in ticks of 10 ms.
+/// Process CPU time, with 10 ms resolution.
 fn cpu_time() -> Duration {
     let text = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<&str> = text.rsplit_once(')').unwrap().1.split_whitespace().collect();

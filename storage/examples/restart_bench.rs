@@ -1,13 +1,12 @@
-//! How long a node's storage takes to open, empty and after a kill, and what it holds in memory.
+//! Measures storage startup time and memory, when empty and after a crash.
 //!
 //! ```text
 //! cargo run --release -p jindou-storage --example restart_bench -- [messages] [dir]
 //! ```
 //!
-//! A process stores messages of 200 bytes in 64 slots, as a node does (log first, then state, the
-//! log purged behind the synced state), and kills itself with SIGKILL; another one opens what is
-//! left, loads the log of every group and opens every slot. Once with 16 messages in an entry and
-//! once with one.
+//! One process stores 200-byte messages in 64 Raft groups as a node would (append, apply, purge),
+//! then kills itself with SIGKILL. Another loads every group's log and state. Runs with 16 messages
+//! per entry, then with one.
 
 #![expect(
     clippy::unwrap_used,
@@ -177,7 +176,7 @@ fn place(number: u64) -> (SlotId, u64) {
     (SlotId(u16::try_from(slot).unwrap()), number / u64::from(SLOT_COUNT) + 1)
 }
 
-/// Rows of an entry: messages to ten channels of the slot, and the send window.
+/// An entry's rows: messages to ten channels, and the deduplication window.
 fn persist(slot: SlotId, index: u64, per_entry: u64) -> Persist {
     let mut rows = Vec::new();
     let mut records = Vec::new();

@@ -1,4 +1,4 @@
-//! Tells the node, once, that a database can't be trusted any more.
+//! Latches a database's first fatal error and reports it to the node once.
 
 use std::{
     fs::File,
@@ -27,7 +27,7 @@ struct Inner {
 }
 
 impl Alarm {
-    /// `database` is what it is called in errors.
+    /// `database` is the name used in error messages.
     pub(crate) fn new(database: &'static str, path: &Path, on_fatal: OnFatal) -> Self {
         let (path, raised) = (path.to_owned(), OnceLock::new());
         let inner = Arc::new(Inner { database, path, on_fatal, raised });
@@ -48,13 +48,14 @@ impl Alarm {
         }
     }
 
-    /// For a test in which nothing fails.
+    /// For tests that expect no failure.
     #[cfg(test)]
     pub(crate) fn panicking() -> Self {
         Self::new("test", Path::new("."), Arc::new(|e| panic!("{e}")))
     }
 
-    /// Something failed for good. The first time the node is told; what it was told comes back.
+    /// Reports a fatal error. Only the first call notifies the node; every call returns that first
+    /// error.
     pub(crate) fn raise(&self, reason: &str) -> StorageError {
         let Inner { database, path, on_fatal, raised } = &*self.0;
         let mut is_first = false;
@@ -74,8 +75,8 @@ impl Alarm {
         failure.clone()
     }
 
-    /// Looks at the result of a read on its way to whoever asked. What was stored and can't be read
-    /// back ends the node: it must neither serve nor vote with what is left.
+    /// Passes a read result through, raising the alarm if stored data is unreadable. A node with
+    /// corrupt data must neither serve nor vote.
     pub(crate) fn heed<T>(&self, result: Result<T, StorageError>) -> Result<T, StorageError> {
         result.map_err(|e| {
             let is_final = matches!(e, StorageError::Damaged(_));
@@ -83,16 +84,16 @@ impl Alarm {
         })
     }
 
-    /// What the node was told.
+    /// The first fatal error, if any.
     pub(crate) fn raised(&self) -> Option<&StorageError> {
         self.0.raised.get()
     }
 }
 
-/// What the process has too little of, if it is descriptors. The engine does not always say why one of its
-/// threads has failed, and where it does, a descriptor may be free again by now.
+/// Returns advice if file descriptors are exhausted. Both probes and inspects `reason`: the engine
+/// does not always report why a worker failed, and descriptors may have been freed since.
 fn want(path: &Path, reason: &str) -> &'static str {
-    // What has failed has given back the few that it had.
+    // Open several, because the failed operation has released its descriptors.
     let files: std::io::Result<Vec<File>> = (0..16).map(|_| File::open(path)).collect();
     let code = files.err().and_then(|e| e.raw_os_error());
     let is_short_of = |wanted| code == Some(wanted) || names(reason, wanted);
@@ -106,7 +107,7 @@ fn want(path: &Path, reason: &str) -> &'static str {
     }
 }
 
-/// Whether a text has an error of the system in it, as Rust writes them.
+/// Whether `reason` contains this OS error in its `Debug` or `Display` form.
 fn names(reason: &str, code: i32) -> bool {
     reason.contains(&format!("code: {code},")) || reason.contains(&format!("(os error {code})"))
 }

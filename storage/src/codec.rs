@@ -1,11 +1,11 @@
-//! Laying out and picking apart keys and values. Integers are big-endian, so that the order of
-//! bytes is the order of numbers; lengths inside values are LEB128 of at most five bytes.
+//! Key and value encoding. Integers are big-endian, so byte order matches numeric order. Lengths
+//! inside values are LEB128, at most five bytes.
 
 use jindou_core::id::{ChannelId, Name, SlotId};
 
 use crate::error::StorageError;
 
-/// The longest name (uid, channel id) that fits a key: keys end at 64 KiB, and hold two names.
+/// Maximum size of a uid or channel ID in a key. Keys are limited to 64 KiB and hold two names.
 pub(crate) const NAME_SIZE_MAX: usize = 16 << 10;
 
 /// Appends parts of a key or value.
@@ -16,7 +16,7 @@ impl Writer {
         Self(Vec::with_capacity(size))
     }
 
-    /// Goes on after what is there.
+    /// Appends to an existing buffer.
     pub(crate) fn over(bytes: Vec<u8>) -> Self {
         Self(bytes)
     }
@@ -70,11 +70,11 @@ impl Writer {
         Ok(self.u8(channel.kind).u16(size).bytes(bytes))
     }
 
-    /// Length and text, in a value.
+    /// Writes a length-prefixed string in a value.
     pub(crate) fn text(mut self, text: &str) -> Self {
         let mut rest = text.len();
         loop {
-            // The low seven bits, and the mark that more follow.
+            // Seven payload bits and a continuation bit.
             let low = u8::try_from(rest & 0x7f).unwrap_or(0);
             rest >>= 7;
             self.0.push(if rest == 0 { low } else { low | 0x80 });
@@ -90,7 +90,7 @@ impl Writer {
     }
 }
 
-/// A name at the end of a key.
+/// The bytes of a name, checked against the key size limit.
 pub(crate) fn name_bytes<'a>(
     keyspace: &'static str,
     name: &'a str,
@@ -105,7 +105,7 @@ pub(crate) fn name_bytes<'a>(
     Ok(name.as_bytes())
 }
 
-/// `slot | length u16 | name`: how keys of a user begin.
+/// A user's key prefix: `raft group | length u16 | name`.
 pub(crate) fn name_prefix(
     keyspace: &'static str,
     slot: SlotId,
@@ -116,7 +116,7 @@ pub(crate) fn name_prefix(
     Ok(Writer::with_capacity(bytes.len() + 32).slot(slot).u16(size).bytes(bytes))
 }
 
-/// `slot | kind u8 | length u16 | id`: how keys of a channel begin.
+/// A channel's key prefix: `raft group | kind u8 | length u16 | id`.
 pub(crate) fn channel_prefix(
     keyspace: &'static str,
     slot: SlotId,
@@ -125,8 +125,8 @@ pub(crate) fn channel_prefix(
     Writer::with_capacity(channel.id.len() + 32).slot(slot).channel(keyspace, channel)
 }
 
-/// Picks all of a key or value apart. What is too short, goes on after its end, or is of a version
-/// that we do not know is corrupt.
+/// Parses a complete key or value. Short input, trailing bytes and unknown versions count as
+/// corruption.
 pub(crate) fn whole<'a, T>(
     keyspace: &'static str,
     part: &'static str,
@@ -138,7 +138,7 @@ pub(crate) fn whole<'a, T>(
     parsed.ok_or_else(|| StorageError::corrupt(keyspace, part))
 }
 
-/// What is left of a key or value. Every method gives `None` when there is too little.
+/// The unread part of a key or value. Reads return `None` if the input is too short.
 pub(crate) struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
@@ -184,17 +184,17 @@ impl<'a> Cursor<'a> {
         self.u16().map(SlotId)
     }
 
-    /// Everything that is left, which stays.
+    /// Returns the remaining bytes without consuming them.
     pub(crate) fn peek(&self) -> &'a [u8] {
         self.0
     }
 
-    /// Everything that is left.
+    /// Consumes the remaining bytes.
     pub(crate) fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }
 
-    /// A text with its length before it, in a value.
+    /// Reads a length-prefixed string in a value.
     pub(crate) fn text(&mut self) -> Option<&'a str> {
         let mut size = 0usize;
         for shift in [0, 7, 14, 21, 28] {
@@ -207,19 +207,19 @@ impl<'a> Cursor<'a> {
         None
     }
 
-    /// A name with its u16 length before it, in a key.
+    /// Reads a name with a u16 length prefix in a key.
     pub(crate) fn name(&mut self) -> Option<Name> {
         let size = self.u16()?;
         let bytes = self.take(size.into())?;
         std::str::from_utf8(bytes).ok().map(Name::from)
     }
 
-    /// A name that ends with the key.
+    /// Reads a name that extends to the end of the key.
     pub(crate) fn last_name(&mut self) -> Option<Name> {
         std::str::from_utf8(self.rest()).ok().map(Name::from)
     }
 
-    /// Kind and id of a channel, in a key.
+    /// Reads a channel's kind and ID in a key.
     pub(crate) fn channel(&mut self) -> Option<ChannelId> {
         let kind = self.u8()?;
         let id = self.name()?;
@@ -231,7 +231,7 @@ impl<'a> Cursor<'a> {
         self.0.is_empty().then_some(())
     }
 
-    /// A version byte that we know; what follows it is read next.
+    /// Consumes a version byte, which must equal `known`.
     pub(crate) fn version(&mut self, known: u8) -> Option<&mut Self> {
         (self.u8()? == known).then_some(self)
     }

@@ -1,9 +1,8 @@
-//! How a lane responds to a shard: one queue per shard, one wake-up per shard and drain.
+//! Responses from storage threads to shards: one queue per shard, one wake-up per shard and batch.
 //!
-//! A request carries a [`Done`]: the shard's queue and a token that the shard chose. The lane puts
-//! the response into the queue and, when it has put in everything that one drain finished, calls
-//! each shard's wake function once. The shard turns that into an eventfd write, so that the response
-//! is noticed as a completion of its own driver.
+//! Each request carries a [`Done`]: the shard's queue and a token chosen by the shard. The storage
+//! thread enqueues all responses of a batch, then calls each shard's wake function once. That
+//! function writes to an eventfd, so the shard's I/O driver sees an ordinary completion.
 
 use std::{fmt, sync::Arc};
 
@@ -19,29 +18,29 @@ use crate::{
     state::{OpenedSlot, SnapshotReader},
 };
 
-/// Wakes a shard. Called from a lane's thread, so it must neither block nor panic.
+/// Wakes a shard. Runs on a storage thread, so it must neither block nor panic.
 pub type Wake = Arc<dyn Fn() + Send + Sync>;
 
-/// What a request brought.
+/// The result of a successful request.
 #[derive(Debug)]
 pub enum Outcome {
-    /// It is done: durable for writes of the log, taken over for writes of the state.
+    /// A log write is durable, or a state write was accepted.
     Done,
-    /// To [`crate::LogStorage::read`]: index and bytes, ascending, without holes.
+    /// From [`crate::LogStorage::read`]: consecutive entries with their indexes.
     Entries(Vec<(u64, Bytes)>),
-    /// To [`crate::LogStorage::load`].
+    /// From [`crate::LogStorage::load`].
     Log(Box<LogState>),
-    /// To [`crate::StateStorage::read`].
+    /// From [`crate::StateStorage::read`].
     Rows(Rows),
-    /// To [`crate::StateStorage::open_slot`] and [`crate::StateStorage::install_end`].
+    /// From [`crate::StateStorage::open_raft_group`] and [`crate::StateStorage::install_end`].
     Slot(Box<OpenedSlot>),
-    /// To [`crate::StateStorage::snapshot`].
+    /// From [`crate::StateStorage::snapshot`].
     Snapshot(SnapshotReader),
-    /// To [`SnapshotReader::next`]; `None` after the last chunk.
+    /// From [`SnapshotReader::next`]; `None` after the last chunk.
     Chunk(Option<Bytes>),
-    /// To [`crate::StateStorage::hash`].
+    /// From [`crate::StateStorage::hash`].
     Hash(u128),
-    /// To [`crate::StateStorage::sync`]: see [`crate::state::OnSynced`].
+    /// From [`crate::StateStorage::sync`]; see [`crate::state::OnSynced`].
     Synced(Vec<(SlotId, LogId)>),
 }
 
@@ -52,11 +51,11 @@ pub enum Completion {
     Response {
         /// The token of [`CompletionSender::done`].
         token: u64,
-        /// What came of it.
+        /// The request's result.
         result: Result<Outcome, StorageError>,
     },
-    /// The state lane has taken over this many bytes of the shard's
-    /// [`Persist`](jindou_core::row::Persist) (`Outbox::persist_size`).
+    /// The state thread has written this many bytes of the shard's
+    /// [`Persist`](jindou_core::row::Persist) batches (`Outbox::persist_size`).
     Persisted { size: usize },
 }
 
@@ -66,12 +65,12 @@ struct Shard {
     wake: Wake,
 }
 
-/// The lanes' end of a shard's completion queue. Unbounded: what stands in it is bounded by the
-/// requests that are under way, and those are bounded by the lanes' queues.
+/// The sending end of a shard's completion queue. It needs no limit of its own, because the request
+/// queues bound the requests in flight.
 #[derive(Clone)]
 pub struct CompletionSender(Arc<Shard>);
 
-/// Makes the completion queue of a shard. `wake` is called after every drain that answered it.
+/// Creates a shard's completion queue. `wake` is called after each batch of responses.
 pub fn completions(shard: ShardId, wake: Wake) -> (CompletionSender, flume::Receiver<Completion>) {
     let (queue, receiver) = flume::unbounded();
     let shard = Shard { id: shard, queue, wake };
@@ -79,7 +78,7 @@ pub fn completions(shard: ShardId, wake: Wake) -> (CompletionSender, flume::Rece
 }
 
 impl CompletionSender {
-    /// Where the response to a request goes. The token comes back in [`Completion::Response`].
+    /// Creates a response handle. The token is returned in [`Completion::Response`].
     pub fn done(&self, token: u64) -> Done {
         Done { sender: self.clone(), token }
     }
@@ -94,7 +93,7 @@ impl CompletionSender {
     }
 
     fn push(&self, completion: Completion) {
-        // A shard that is gone wants no response.
+        // A stopped shard needs no response.
         let _ = self.0.queue.send(completion);
     }
 }
@@ -105,7 +104,7 @@ impl fmt::Debug for CompletionSender {
     }
 }
 
-/// Where the response to one request goes.
+/// The response handle of one request.
 #[derive(Debug)]
 pub struct Done {
     sender: CompletionSender,
@@ -113,7 +112,7 @@ pub struct Done {
 }
 
 impl Done {
-    /// Answers at once, with a wake-up of its own.
+    /// Sends the response and wakes the shard immediately.
     pub fn answer(self, result: Result<Outcome, StorageError>) {
         let mut responses = Responses::default();
         responses.push(self, result);
@@ -121,11 +120,10 @@ impl Done {
     }
 }
 
-/// A shard is woken for the report of this many bytes.
+/// Smaller `Persisted` reports do not wake the shard.
 const REPORT_SIZE_MIN: usize = 64 << 10;
 
-/// The responses of one drain, for whoever implements a lane: published together, each shard woken
-/// once.
+/// A storage thread's batch of responses. Publishing it wakes each shard once.
 #[derive(Default)]
 pub struct Responses {
     touched: Vec<CompletionSender>,
@@ -139,8 +137,8 @@ impl Responses {
         self.touch(sender);
     }
 
-    /// Queues the report that rows were taken over. Only a shard that fills the lane could wait for
-    /// it: others see it when they wake for something else.
+    /// Reports written rows. Only a shard under backpressure waits for this, so small reports are
+    /// left for its next wake-up.
     pub fn persisted(&mut self, sender: &CompletionSender, size: usize) {
         sender.push(Completion::Persisted { size });
         if size >= REPORT_SIZE_MIN {
@@ -154,7 +152,7 @@ impl Responses {
         }
     }
 
-    /// Wakes every shard that got something.
+    /// Wakes every shard with new responses.
     pub fn publish(&mut self) {
         for sender in self.touched.drain(..) {
             (sender.0.wake)();
@@ -162,7 +160,8 @@ impl Responses {
     }
 }
 
-/// Performs one request and waits for its response: for starts and tests, never on a shard.
+/// Submits a request and blocks until it completes. For startup and tests; never call it on a shard
+/// thread.
 pub fn wait<T>(request: impl FnOnce(Done) -> T) -> Result<Outcome, StorageError> {
     let (sender, receiver) = completions(ShardId(0), Arc::new(|| {}));
     let _ = request(sender.done(0));

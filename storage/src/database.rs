@@ -1,4 +1,4 @@
-//! Opens a fjall database after a look whether all that was synced is still in it.
+//! Opens a fjall database after verifying that no synced commit was lost.
 
 use std::{path::Path, thread, time::Duration};
 
@@ -13,15 +13,17 @@ use crate::{
     synced::{self, Commits},
 };
 
-/// Threads of fjall. One alone deadlocks: it both reads and fills its bounded channel. Of several the first only flushes,
-/// and hands itself every compaction again and again while all others are busy: so there are more of them than compactions
-/// that run at once. In the state each level of a large keyspace may be compacted beside the others.
+/// fjall worker threads. A single worker deadlocks, because it both fills and drains a bounded
+/// channel. With several, the first only flushes, and spins re-queueing compactions while the
+/// others are busy. Workers must therefore outnumber concurrent compactions. In the state database,
+/// all levels of a large keyspace may compact at once.
 pub(crate) const LOG_WORKER_COUNT: usize = 3;
 pub(crate) const STATE_WORKER_COUNT: usize = 8;
-/// How often it is looked whether tables are written.
+/// Polling interval while waiting for flushes.
 const FLUSH_LOOK: Duration = Duration::from_millis(1);
 
-/// Opens it with everything in tables, or refuses it as it is ([`OpenError::Damaged`]).
+/// Opens the database and replays its journals. A corrupt database is left unchanged
+/// ([`OpenError::Corrupt`]).
 pub(crate) fn open(
     path: &Path,
     unsynced: Unsynced,
@@ -43,7 +45,7 @@ pub(crate) fn open(
     Ok((database, commits))
 }
 
-/// Leaves the next start little to bring into tables.
+/// Flushes memtables unless they are tiny, so that the next startup has little to replay.
 pub(crate) fn settle(database: &Database) -> fjall::Result<()> {
     let keyspaces = keyspaces(database)?;
     let sizes = keyspaces.iter().map(|keyspace| keyspace.tree.active_memtable().size());
@@ -55,7 +57,7 @@ pub(crate) fn settle(database: &Database) -> fjall::Result<()> {
     wait_for_tables(database)
 }
 
-/// Waits until all that is sealed is in tables.
+/// Waits until all sealed memtables are flushed.
 pub(crate) fn wait_for_tables(database: &Database) -> fjall::Result<()> {
     let keyspaces = keyspaces(database)?;
     while keyspaces.iter().any(|keyspace| keyspace.tree.sealed_memtable_count() > 0) {
@@ -72,7 +74,7 @@ pub(crate) fn keyspaces(database: &Database) -> fjall::Result<Vec<Keyspace>> {
     names.iter().map(|name| database.keyspace(name, KeyspaceCreateOptions::default)).collect()
 }
 
-/// The number that the last commit wrote, in whichever keyspace.
+/// The highest commit number in any keyspace.
 fn last_commit(database: &Database) -> fjall::Result<Option<u64>> {
     let mut last = None;
     for keyspace in keyspaces(database)? {

@@ -1,19 +1,19 @@
-//! The data directory: whose it is, in which format, and that one process uses it.
+//! The data directory: ownership, format version and exclusive locking.
 //!
 //! ```text
-//! <root>/FORMAT     program, format version, node, slots, time of creation: text
+//! <root>/FORMAT     text: product, format version, node, slot layout, creation time
 //!        LOCK       held with flock while a process uses the directory
 //!        log/       fjall database: Raft log and votes
-//!        log.*.wal  what is appended to the log, before the database has it (`log/wal/mod.rs`)
+//!        log.*.wal  write-ahead logs: entries not yet in the log database
 //!        state/     fjall database: applied state
-//!        *.synced   which commit of each database was fsynced last (`synced.rs`)
-//!        install/   snapshots that are being received
-//!        scrub.progress, before-repair-*/     see `scrub.rs` and `salvage/swap.rs`
+//!        *.synced   sync markers: the last fsynced commit of each database
+//!        install/   incoming snapshots
+//!        scrub.progress, before-repair-*/     see `disk/scrub.rs`, `salvage/swap.rs`
 //! ```
 //!
-//! A directory that holds anything but logs without our FORMAT file belongs to another program: it is
-//! refused and nothing in it is touched or created. FORMAT is the first thing that is written, and
-//! appears at once (temporary file, fsync, rename, fsync of the directory).
+//! A directory with data but no FORMAT file belongs to another application, and is rejected without
+//! modification. FORMAT is written first, and atomically (temporary file, fsync, rename, directory
+//! fsync).
 
 use std::{
     fmt::Write as _,
@@ -28,18 +28,18 @@ use jindou_core::id::{NodeId, Slots};
 
 use crate::salvage::swap;
 
-/// The format that this build writes, and the newest that it reads. An older one is upgraded when it
-/// is opened, before anything else in it is touched; builds of before refuse the directory from then on.
+/// The format that this build writes, and the newest it reads. Opening an older directory raises
+/// its version before any other change, so older builds reject it from then on. Data migrations run
+/// in `StateStore::open`.
 ///
-/// - 1: two rows per message for finding it, or none.
-/// - 2: hints instead (`keyspace/lookup.rs`), which the state database makes if it has none.
-/// - 3: a start may have left journals aside (`journal/replay.rs`), and a snapshot that replaces its
-///   slot's rows is known by its name (`state/install.rs`).
-/// - 4: the newest entries of the log may stand in write-ahead logs alone (`log/wal/mod.rs`).
+/// - 1: two lookup rows per message, or none.
+/// - 2: the message index replaces them; built on open if missing.
+/// - 3: journals may be staged for replay; a file name marks a committed snapshot.
+/// - 4: the newest log entries may exist only in write-ahead logs.
 /// - 5: several messages may share a row (`keyspace/run.rs`).
-/// - 6: a filter of channels and users (`keyspace/owner.rs`), which the state database makes if it has none.
-/// - 7: hints stand in eras, of which those of before are the first (`keyspace/lookup.rs`).
-/// - 8: runs may be compressed (`keyspace/run.rs`).
+/// - 6: a Bloom filter of channels and users; built on open if missing.
+/// - 7: the message index is partitioned; existing entries form partition 0.
+/// - 8: runs may be compressed.
 pub const FORMAT_VERSION: u32 = 8;
 
 const PROGRAM: &str = "jindou";
@@ -48,13 +48,13 @@ const FORMAT_FILE: &str = "FORMAT";
 const FORMAT_DRAFT: &str = "FORMAT.new";
 const LOCK_FILE: &str = "LOCK";
 const FORMAT_SIZE_MAX: u64 = 4096;
-/// Whose a directory may be.
+/// Appended to the listing of a directory that looks like WuKongIM's.
 const OF_V2: &str = ", perhaps WuKongIM v2's";
 
-/// Why a data directory can't be used. It is unchanged in every case.
+/// Why a data directory cannot be used. The directory is left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum DirError {
-    /// The directory holds something that is not ours.
+    /// The directory contains unrecognized files.
     #[error(
         "{path} holds another program's data ({found}) and was left untouched; \
          name an empty directory as data directory, or move what is there away{}",
@@ -63,7 +63,7 @@ pub enum DirError {
     Foreign {
         /// The directory.
         path: PathBuf,
-        /// Some of the names found, and a guess whose they are.
+        /// Some of the file names, and their likely origin.
         found: String,
     },
     /// A newer build wrote the directory.
@@ -77,7 +77,7 @@ pub enum DirError {
         /// Its version.
         found: u32,
     },
-    /// The FORMAT file is there but does not say what it must.
+    /// The FORMAT file is invalid.
     #[error(
         "{path}/FORMAT is damaged ({reason}) and the directory was left untouched; restore the \
          file or the whole directory from a backup"
@@ -85,10 +85,10 @@ pub enum DirError {
     Damaged {
         /// The directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         reason: String,
     },
-    /// The directory is another node's.
+    /// The directory belongs to another node.
     #[error(
         "{path} holds the data of node {found}, and node {configured} is configured; it was left untouched. A \
          node keeps its id: set WK_CLUSTER_NODEID={found} here, and write {found}@HOST for it in WK_CLUSTER_INITNODES \
@@ -97,12 +97,12 @@ pub enum DirError {
     OtherNode {
         /// The directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The stored node ID.
         found: u64,
-        /// Who we are.
+        /// The configured node ID.
         configured: u64,
     },
-    /// The directory was made for another `cluster.slotCount`, which can't change.
+    /// The directory was created with a different `cluster.slotCount`, which cannot change.
     #[error(
         "{path} was made for {found} slots, and {configured} are configured; it was left \
          untouched; configure {found}: the number of slots can't change"
@@ -110,9 +110,9 @@ pub enum DirError {
     OtherSlotCount {
         /// The directory.
         path: PathBuf,
-        /// Its slots, as the API counts them.
+        /// The stored slot count.
         found: u16,
-        /// Ours.
+        /// The configured slot count.
         configured: u16,
     },
     /// Another process uses the directory.
@@ -121,13 +121,12 @@ pub enum DirError {
         /// The directory.
         path: PathBuf,
     },
-    /// The file system says no.
+    /// A file system operation failed.
     #[error("{path}: {source}")]
     Io { path: PathBuf, source: io::Error },
 }
 
-/// An open data directory. The lock is held as long as this lives, and goes with the process
-/// whatever its end.
+/// An open data directory. Its lock is released on drop or process exit.
 #[derive(Debug)]
 pub struct DataDir {
     root: PathBuf,
@@ -136,7 +135,7 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens the directory for a node, and makes it if it is missing or empty.
+    /// Opens the directory, initializing it if it is missing or empty.
     pub fn open(root: &Path, node: NodeId, slots: Slots) -> Result<Self, DirError> {
         let format = match Format::find(root)? {
             Some(format) => format,
@@ -148,7 +147,7 @@ impl DataDir {
         format.check(root, node, slots)?;
         let lock = lock(root)?;
         shut(root);
-        // Between the look and the lock another process may have been here.
+        // Another process may have initialized it before the lock was taken.
         match Format::find(root)? {
             Some(found) => {
                 found.check(root, node, slots)?;
@@ -164,7 +163,7 @@ impl DataDir {
         Ok(Self { root: root.to_owned(), created_ms: format.created_ms, _lock: lock })
     }
 
-    /// Locks an existing directory without upgrading it, and returns its node and slots.
+    /// Locks an existing directory without upgrading it. Returns its node ID and slot layout.
     pub(crate) fn open_existing(root: &Path) -> Result<(Self, NodeId, Slots), DirError> {
         let missing = || at(root)(io::Error::new(io::ErrorKind::NotFound, "not a data directory"));
         let format = Format::find(root)?.ok_or_else(missing)?;
@@ -185,8 +184,8 @@ impl DataDir {
         older.map_or(Ok(()), |older| Format { version: FORMAT_VERSION, ..older }.write(&self.root))
     }
 
-    /// The slots of the cluster whose data a directory holds; `None`: it holds nothing. Refuses one that belongs to
-    /// another program, or whose FORMAT file does not read, before anything is written to it or beside it.
+    /// Reads the stored slot layout without writing anything; `None` if the directory is empty.
+    /// Fails on another application's data or an unreadable FORMAT file.
     pub fn look(root: &Path) -> Result<Option<Slots>, DirError> {
         match Format::find(root)? {
             Some(Format { version, .. }) if version > FORMAT_VERSION => {
@@ -196,7 +195,7 @@ impl DataDir {
         }
     }
 
-    /// Has the directory, in which no slot has anything yet, be opened for so many slots next.
+    /// Sets the Raft group count for the next open. No data group may have stored anything yet.
     pub fn begin_again(&self, slot_count: u16) -> Result<(), DirError> {
         let Some(format) = Format::find(&self.root)? else { return Ok(()) };
         let slots = Slots { count: slot_count, ..format.slots };
@@ -208,7 +207,7 @@ impl DataDir {
         &self.root
     }
 
-    /// When it was made, Unix ms.
+    /// Creation time in Unix ms.
     pub fn created_ms(&self) -> u64 {
         self.created_ms
     }
@@ -223,13 +222,13 @@ impl DataDir {
         self.root.join("state")
     }
 
-    /// Snapshots that are being received.
+    /// The directory for incoming snapshots.
     pub fn install(&self) -> PathBuf {
         self.root.join("install")
     }
 }
 
-/// What the FORMAT file says.
+/// The contents of the FORMAT file.
 #[derive(Debug, PartialEq, Eq)]
 struct Format {
     version: u32,
@@ -239,7 +238,8 @@ struct Format {
 }
 
 impl Format {
-    /// `None`: the directory is missing or empty (but for what an interrupted first start leaves).
+    /// Returns `None` if the directory is missing, empty, or holds only leftovers of an interrupted
+    /// first startup.
     fn find(root: &Path) -> Result<Option<Self>, DirError> {
         let path = root.join(FORMAT_FILE);
         let mut text = String::new();
@@ -275,11 +275,11 @@ impl Format {
         };
         let version = u32::try_from(field("format")?).map_err(|e| e.to_string())?;
         if version > FORMAT_VERSION {
-            // What else a newer file says is not ours to judge.
+            // A newer format may define the other fields differently.
             return Ok(Self { version, node: 0, slots: Slots::single(0), created_ms: 0 });
         }
         let count = u16::try_from(field("slots")?).map_err(|e| e.to_string())?;
-        // Earlier releases had a slot for each number.
+        // Without `slot_numbers`, there is one Raft group per slot.
         let number_count = match field("slot_numbers") {
             Ok(number_count) => u16::try_from(number_count).map_err(|e| e.to_string())?,
             Err(_) => count,
@@ -340,8 +340,8 @@ impl Format {
     }
 }
 
-/// Takes the rights of other users to the directory away: tokens and messages stand in it as they are. What a group was
-/// given on purpose stays.
+/// Revokes world access, because tokens and messages are stored unencrypted. A directory shared
+/// only with its group is left alone.
 fn shut(root: &Path) {
     const OTHERS: u32 = 0o007;
     let shut = fs::metadata(root).and_then(|meta| match meta.mode() & OTHERS {
@@ -351,7 +351,7 @@ fn shut(root: &Path) {
     match shut {
         Ok(false) => {}
         Ok(true) => tracing::info!("{}: only its user may read it now", root.display()),
-        // Somebody else's, as a mounted folder may be.
+        // A mounted volume may belong to another user.
         Err(error) => {
             tracing::warn!(
                 "{}: every user of this machine may read tokens and messages there, and that can't be changed ({error})",
@@ -366,7 +366,7 @@ pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// What to do about the messages of a v2, if it is one.
+/// Migration advice if the directory looks like WuKongIM v2's.
 fn take_over(found: &str) -> &'static str {
     if found.ends_with(OF_V2) {
         "; to keep its users and messages let v2 run on them beside this node and copy them with `jindou import`, \
@@ -376,7 +376,7 @@ fn take_over(found: &str) -> &'static str {
     }
 }
 
-/// Names what stands in a directory without FORMAT file; `None` when there is nothing.
+/// Lists the unrecognized entries of a directory without a FORMAT file, if any.
 fn foreign(root: &Path) -> Result<Option<String>, DirError> {
     let entries = match fs::read_dir(root) {
         Ok(entries) => entries,
@@ -387,8 +387,8 @@ fn foreign(root: &Path) -> Result<Option<String>, DirError> {
     for entry in entries {
         let name = entry.map_err(at(root))?.file_name();
         let name = name.to_string_lossy();
-        // What a first start leaves when it dies before the rename, what mkfs leaves, and logs,
-        // which deployments put beside the data.
+        // Ignore leftovers of an interrupted first startup, mkfs's directory, and logs, which
+        // deployments put next to the data.
         let is_ours = [LOCK_FILE, FORMAT_DRAFT, "lost+found", "logs"].contains(&&*name);
         if !is_ours && !is_harmless(&name) {
             names.push(name.into_owned());
@@ -410,8 +410,7 @@ fn foreign(root: &Path) -> Result<Option<String>, DirError> {
     Ok(Some(format!("{found}{guess}")))
 }
 
-/// Whether a name is of what tools leave in any folder (`.gitkeep`, `.DS_Store`, a pid file), of a log
-/// or of settings: nobody's data.
+/// Whether the name is that of a dotfile, log, PID file or configuration file.
 fn is_harmless(name: &str) -> bool {
     let ends = [".log", ".pid", ".yaml", ".yml"];
     name.starts_with('.') || ends.iter().any(|end| name.ends_with(end))
@@ -452,7 +451,8 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> DirError {
     }
 }
 
-/// Who we are, and whose the place is: volumes of containers often belong to another user.
+/// Describes the process's user and the path's owner. Container volumes often belong to another
+/// user.
 fn users(path: &Path) -> Option<String> {
     let (folder, owner) =
         path.ancestors().find_map(|folder| Some((folder, fs::metadata(folder).ok()?.uid())))?;

@@ -1,13 +1,15 @@
-//! Forwards fjall's `log` output to `tracing`, and makes a failed journal fsync final for all threads.
+//! Forwards fjall's `log` output to `tracing`, and makes a failed journal fsync fatal for all
+//! threads.
 //!
-//! Linux reports a write-back error once per open file, and all threads share the journal's. fjall poisons a database only
-//! after it has released the journal's mutex, and its workers never check for poison. So the next thread to take the mutex
-//! gets a successful fsync for bytes that are gone: the state lane would let the Raft log be purged, and a worker would
-//! write a table that is ahead of the journal.
+//! Linux reports a write-back error once per open file, and all threads share the journal's. fjall
+//! poisons a database only after releasing the journal mutex, and its workers never check for
+//! poison. The next thread to take the mutex would get a successful fsync for lost bytes: the state
+//! thread would let the Raft log be purged, and a worker would write a table that is ahead of the
+//! journal.
 //!
-//! fjall does log the error while it holds the mutex. The logger unwinds from there, which poisons the mutex itself, and
-//! fjall fails every later journal access with `Error::Poisoned`. This depends on the pinned version of fjall;
-//! `tests/node/disk.rs` checks it.
+//! fjall does log the error while it holds the mutex. The logger unwinds from there, which poisons
+//! the mutex itself, so every later journal access fails with `Error::Poisoned`. This depends on
+//! the pinned version of fjall; `tests/node/disk.rs` checks it.
 
 use std::{
     cell::Cell,

@@ -1,4 +1,4 @@
-//! What can go wrong below the lanes.
+//! Storage error types.
 
 use std::{
     io,
@@ -8,38 +8,37 @@ use std::{
 
 use crate::dir::DirError;
 
-/// Why a request was not performed. Cheap to clone: one failure may answer many requests.
+/// Why a request failed. Cheap to clone, because one error may fail many requests.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
-    /// A write or an fsync failed. Nothing is known about what reached the disk, so the database
-    /// takes nothing more until the process has been started again (guarantee G1): the process
-    /// must stop acknowledging.
+    /// A write or fsync failed. The on-disk state is unknown, so the database rejects all requests
+    /// until a restart, and the process must stop acknowledging writes (G1).
     #[error("the {database} database failed and takes nothing more: {reason}")]
     Poisoned {
         /// `log` or `state`.
         database: &'static str,
-        /// What the first failure said.
+        /// The first error.
         reason: Arc<str>,
     },
-    /// Stored bytes do not hold what their keyspace says. Nothing was changed.
+    /// A key or value does not match its keyspace's format. Nothing was changed.
     #[error("keyspace {keyspace}: {reason}")]
     Corrupt {
         keyspace: &'static str,
-        /// What is wrong.
+        /// The invalid part.
         reason: Arc<str>,
     },
-    /// The disk reports an error, or a file does not hold what was written to it. The node must end
+    /// A read hit an I/O error or a checksum mismatch. The node must exit
     /// ([`OnFatal`](crate::OnFatal)).
     #[error("what was stored can't be read back: {0}")]
     Damaged(Arc<str>),
-    /// A read failed for want of something. Nothing was changed; it may be tried again.
+    /// A read failed for lack of resources. Nothing was changed, and it can be retried.
     #[error("read failed: {0}")]
     Read(Arc<str>),
-    /// A chunk of a snapshot is not what its sender wrote, or not the next one. The install is
-    /// given up and the slot's rows are what they were before.
+    /// A snapshot chunk is corrupt or out of order. The install is aborted and the Raft group's
+    /// rows are unchanged.
     #[error("snapshot chunk refused: {0}")]
     Chunk(Arc<str>),
-    /// The lane has stopped because the process is about to end.
+    /// The storage thread has stopped for shutdown.
     #[error("the storage is closed")]
     Closed,
 }
@@ -55,11 +54,10 @@ impl StorageError {
 pub(crate) const ENFILE: i32 = 23;
 /// Too many files are open in the process.
 pub(crate) const EMFILE: i32 = 24;
-/// What the system answers when the process or the machine has too little of something: interrupted,
-/// again, no memory, too many files in the system, in the process.
+/// EINTR, EAGAIN, ENOMEM, ENFILE and EMFILE.
 const PASSING: [i32; 5] = [4, 11, 12, ENFILE, EMFILE];
 
-/// What a failed read of a database means.
+/// Classifies a read error as transient or as corruption.
 pub(crate) fn read_error(e: fjall::Error) -> StorageError {
     let reason = e.to_string().into();
     let code = io_error(&e).and_then(io::Error::raw_os_error);
@@ -70,7 +68,7 @@ pub(crate) fn read_error(e: fjall::Error) -> StorageError {
     }
 }
 
-/// What the system said, if it was the system.
+/// The underlying I/O error, if any.
 fn io_error(e: &fjall::Error) -> Option<&io::Error> {
     if let fjall::Error::Io(e) | fjall::Error::Storage(fjall::LsmError::Io(e)) = e {
         Some(e)
@@ -80,7 +78,7 @@ fn io_error(e: &fjall::Error) -> Option<&io::Error> {
 }
 
 impl OpenError {
-    /// Why fjall did not open a database: it can't now, or its files are not what it wrote.
+    /// Classifies fjall's failure to open a database as an environment problem or as corruption.
     pub(crate) fn of(path: &Path, e: fjall::Error) -> Self {
         let (path, reason) = (path.to_owned(), e.to_string());
         let is_whole = match io_error(&e).map(io::Error::kind) {
@@ -90,7 +88,7 @@ impl OpenError {
         if is_whole { Self::Database { path, reason } } else { Self::Damaged { path, reason } }
     }
 
-    /// What a first look into an open database found.
+    /// Converts an error from the initial reads of an open database.
     pub(crate) fn found(path: &Path, e: StorageError) -> Self {
         if matches!(e, StorageError::Damaged(_)) {
             Self::Damaged { path: path.to_owned(), reason: e.to_string() }
@@ -106,41 +104,41 @@ pub enum OpenError {
     /// The data directory can't be used; it is unchanged.
     #[error(transparent)]
     Dir(#[from] DirError),
-    /// The disk has lost or changed what was synced: votes and acknowledged messages may be gone,
-    /// so the node must not take part in anything. All files are as they were.
+    /// Synced data was lost or altered. Votes and acknowledged messages may be missing, so the node
+    /// must not start. All files are left unchanged.
     #[error(
         "{path} is damaged: {reason}; the node does not start without what it had promised to keep. \
          Run `jindou data repair` to see what can be recovered, or restore a backup (docs/disks.md)"
     )]
     Damaged {
-        /// The file, or the database of which one is missing.
+        /// The corrupt file, or the database that lacks a file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The check that failed.
         reason: String,
     },
-    /// The database did not open.
+    /// The engine failed to open the database.
     #[error("the database {path} does not open: {reason}")]
     Database {
         /// Its directory.
         path: PathBuf,
-        /// What the engine says.
+        /// The engine's error.
         reason: String,
     },
-    /// What the database holds is not as it must be.
+    /// The database contents are invalid.
     #[error(transparent)]
     Storage(StorageError),
-    /// A file beside the databases can't be used.
+    /// I/O on an auxiliary file failed.
     #[error("{path}: {source}")]
     Io {
         /// The file.
         path: PathBuf,
-        /// What the file system says.
+        /// The OS error.
         source: io::Error,
     },
     /// A thread could not be started.
     #[error("starting a thread: {source}")]
     Thread {
-        /// What the system says.
+        /// The OS error.
         source: io::Error,
     },
 }

@@ -1,5 +1,5 @@
-//! What a fuzzer reaches of the formats of this crate: any bytes, read as everything that is stored.
-//! For fuzzers (`fuzz/fuzz_targets/stored.rs`) and the tests below.
+//! Fuzzing entry points that feed arbitrary bytes to every storage decoder. Used by
+//! `fuzz/fuzz_targets/stored.rs` and the tests below.
 
 #![expect(clippy::expect_used, reason = "whoever calls this looks for panics")]
 
@@ -24,8 +24,7 @@ use crate::{
     synced,
 };
 
-/// Reads a key and a value in every format. Gives an error or a row, and a row is the same once it
-/// was written and read again.
+/// Decodes a key and value in every row format, and checks that decoded rows round-trip.
 pub fn row(key: &[u8], value: &[u8]) {
     for table in Table::ALL {
         let Ok((slot, stored)) = keyspace::decode(table, key, value) else {
@@ -49,7 +48,8 @@ pub fn row(key: &[u8], value: &[u8]) {
     let _ = (log_generation::decode(value), commit::decode(value), log_meta::decode_wal(value));
 }
 
-/// Reads the bytes as a file: a chunk of a snapshot, a journal, a manifest's name, a mark, a write-ahead log.
+/// Decodes the bytes in every file format: snapshot chunk, journal, manifest, sync marker, WAL and
+/// blob.
 pub fn file(bytes: &[u8]) {
     let _ = chunk::parse(bytes, SlotId(0), 0);
     let _ = (manifest::parse(bytes), synced::decode(bytes));

@@ -1,14 +1,13 @@
-//! What a lane tells when it has nothing to do.
+//! The idle callback of the storage threads.
 
 use std::{fmt, sync::Arc};
 
-/// Called by a lane's own thread when it has been without work for a while: its owner may have it
-/// give memory back.
+/// Runs on a storage thread after a period without work, for example to release allocator memory.
 #[derive(Clone)]
 pub struct OnIdle(Arc<dyn Fn() + Send + Sync>);
 
 impl OnIdle {
-    /// Calls this.
+    /// Wraps a callback.
     pub fn new(call: impl Fn() + Send + Sync + 'static) -> Self {
         Self(Arc::new(call))
     }

@@ -1,11 +1,10 @@
-//! Seals memtables, so that they are flushed and the journal stays short.
+//! Seals memtables so that they are flushed and the journal stays short.
 //!
-//! fjall would do this by itself: every commit that finds a memtable too large sends its workers
-//! a message. Under load that floods the bounded channel of which the workers are both readers and
-//! writers, and with it they can block for good (measured with one worker; upstream says more
-//! don't rule it out). So fjall's own limit is switched off (`max_memtable_size` is the largest
-//! number) and the size is watched here. It is a thread of its own because sealing also deletes
-//! journals that are no longer needed, and a lane must not wait for that. It also has the [`Merger`] look at what is flushed.
+//! By default, every commit that finds an oversized memtable sends fjall's workers a message. Under
+//! load this floods a bounded channel that the workers both read and write, and they can deadlock
+//! (observed with one worker; upstream does not rule it out with more). So `max_memtable_size` is
+//! set to `u64::MAX` and sizes are monitored here. Sealing also deletes obsolete journals, which
+//! must not block the state thread, hence the separate thread. It also polls the [`L0Compactor`].
 
 use std::{
     path::Path,
@@ -25,32 +24,32 @@ pub(crate) struct Watched {
     pub(crate) memtable_size_max: u64,
 }
 
-/// When as much was written since a keyspace was sealed last, it is sealed however little it holds,
-/// because it pins every journal since then: the disk has to hold them, and a start to read them.
+/// A memtable is sealed, however small, once it pins this many journal bytes. Pinned journals cost
+/// disk space and startup time.
 const JOURNAL_SIZE_MAX: u64 = 48 << 20;
-/// The janitor is woken once for this many bytes: a wake-up per commit would cost a small commit a
-/// twentieth of its time.
+/// Bytes written between wake-ups. A wake-up per commit would slow small commits by 5%.
 const POKE_SIZE: u64 = 256 << 10;
-/// When nothing is written any more, and so much was since a keyspace was sealed last, it is sealed,
-/// too: a node at rest needs neither its memory nor the journals that it pins.
+/// An idle node seals memtables that pin at least this many journal bytes, to free memory and
+/// journals.
 const REST_SIZE_MIN: u64 = 1 << 20;
-/// How soon after one of them the next is.
+/// Delay between idle maintenance steps.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
-/// For each byte that is written so many of a deleted journal go, and at rest so many each [`SETTLE_TIME`].
+/// Bytes reclaimed from a deleted journal per byte written, and per [`IDLE_STEP_INTERVAL`] while
+/// idle.
 const CUT_PER_WRITTEN: u64 = 3;
 const CUT_SIZE_AT_REST: u64 = 4 << 20;
 
-/// The janitor of one database. Ends when dropped.
+/// A database's flush scheduling thread. Stops when dropped.
 pub(crate) struct Janitor {
     pokes: Option<flume::Sender<u64>>,
-    /// Bytes that the thread was not told of.
+    /// Bytes not yet reported to the thread.
     unreported: AtomicU64,
     thread: Option<JoinHandle<()>>,
 }
 
 struct Room {
     keyspaces: Vec<Watched>,
-    /// By keyspace: what had been written in all when it was sealed last.
+    /// Per keyspace, the value of `written` when it was last sealed.
     sealed_at: Vec<u64>,
     written: u64,
     trash: Trash,
@@ -69,7 +68,7 @@ impl Janitor {
         let (sealed_at, trash) = (vec![0; keyspaces.len()], Trash::new(database));
         let mut room = Room { keyspaces, sealed_at, written: 0, trash, failed: false };
         let thread = Builder::new().name(format!("{name}-janitor")).spawn(move || {
-            // After a start everything is in tables.
+            // There is nothing to flush right after startup.
             let mut pause = None;
             loop {
                 let next = match pause {
@@ -100,7 +99,7 @@ impl Janitor {
         Ok(Self { pokes: Some(pokes), unreported: AtomicU64::new(0), thread: Some(thread) })
     }
 
-    /// As many bytes were committed.
+    /// Records committed bytes.
     pub(crate) fn wrote(&self, size: u64) {
         let unreported = self.unreported.fetch_add(size, Ordering::Relaxed) + size;
         if unreported >= POKE_SIZE
@@ -113,8 +112,8 @@ impl Janitor {
 }
 
 impl Room {
-    /// Seals what has grown too large. Each flush takes a thread, and several at once would leave a shard on the same core
-    /// little of it: while one is under way others wait, until they are larger by a quarter.
+    /// Seals oversized memtables. Concurrent flushes would starve a shard on the same core, so the
+    /// limits rise by 25% while a flush is running.
     fn clean(&mut self) {
         let mut is_flushing = self.is_flushing();
         for place in 0..self.keyspaces.len() {
@@ -135,8 +134,8 @@ impl Room {
         self.keyspaces.iter().any(|watched| watched.keyspace.sealed_memtable_count() > 0)
     }
 
-    /// Nobody writes any more: seals the largest memtable of those that pin much. `false`: none does. One after the other,
-    /// because fjall keeps what it has written to a table until it has written later ones.
+    /// Seals the largest memtable that pins enough journal bytes; returns `false` if none does.
+    /// Seals one at a time, because fjall frees a flushed memtable only after a later flush.
     fn rest(&mut self) -> bool {
         if self.is_flushing() {
             return true;
@@ -152,7 +151,7 @@ impl Room {
         largest.inspect(|(_, place)| self.seal(*place)).is_some()
     }
 
-    /// The size of a memtable, and how much was written since the one before it was sealed; `None`: it is empty.
+    /// Returns a memtable's size and the journal bytes it pins, or `None` if it is empty.
     fn look(&mut self, place: usize) -> Option<(u64, u64, &Watched)> {
         let (watched, sealed_at) = self.keyspaces.get(place).zip(self.sealed_at.get_mut(place))?;
         let size = watched.keyspace.tree.active_memtable().size();
@@ -173,7 +172,7 @@ impl Room {
         self.trash.hold();
         match watched.keyspace.rotate_memtable() {
             Ok(_) => *sealed_at = self.written,
-            // A poisoned database; the lane finds out with its next commit.
+            // The database is poisoned; the state thread's next commit reports it.
             Err(e) if !self.failed => {
                 self.failed = true;
                 tracing::error!("sealing a memtable of {}: {e}", &**watched.keyspace.name());
@@ -257,7 +256,7 @@ mod tests {
         let merger = Merger::new(database.clone(), Alarm::panicking());
         let janitor = Janitor::start("test", dir.path(), watched.to_vec(), merger, rest).unwrap();
         let end = Instant::now() + Duration::from_secs(20);
-        // The second time there are tables already, and nothing else has fjall look through its versions.
+        // In the second round tables already exist, so nothing else makes fjall prune old versions.
         for _ in 0..2 {
             for number in 0u8..20 {
                 large.insert([number], vec![number; 100_000]).unwrap();

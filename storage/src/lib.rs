@@ -1,22 +1,22 @@
-//! What a node keeps on disk, and the threads that own it.
+//! A node's persistent storage and the threads that own it.
 //!
-//! This crate owns the data directory: the Raft log and votes of all groups ([`LogStorage`]), the
-//! applied state of all slots ([`StateStorage`]), their formats (a file per keyspace in `keyspace/`)
-//! and their recovery. It knows fjall, files and threads; it will never know a
-//! socket, an async runtime or Raft: votes, entries and memberships are bytes here.
+//! This crate owns the data directory: the Raft logs and votes ([`LogStorage`]) and the applied
+//! state ([`StateStorage`]) of all Raft groups, their formats (one file per keyspace in
+//! `keyspace/`) and crash recovery. It uses fjall, files and threads, but no sockets, async runtime
+//! or Raft library: votes, entries and memberships are opaque bytes.
 //!
 //! ```text
-//!   shard ──append──► write-ahead log of its own (`log/wal/mod.rs`), if it can write one
-//!   shard ──append, vote, truncate, purge──► log lane ───► log/    one fsync per drain, for all
-//!     ▲                                         │                  groups that waited
-//!     │◄──────── completion queue, one wake ────┤
-//!     │                                         │
-//!   shard ──persist, read, snapshot, install─► state lane ► state/ no fsync but every few seconds:
-//!                                                                  the log is the truth until then
+//! shard ──append──► its own write-ahead log (WAL), where supported
+//! shard ──append, vote, truncate, purge──► log thread ───► log/    one fsync per batch,
+//!   ▲                                         │                    shared by all groups
+//!   │◄─────── completion queue, one wake ─────┤
+//!   │                                         │
+//! shard ──persist, read, snapshot, install─► state thread ► state/ periodic fsync; the
+//!                                                                  log covers the rest
 //! ```
 //!
-//! Requests never block and never fail at the call (but for [`LogFull`]); the answer comes as a
-//! [`Completion`] through the shard's own queue:
+//! Submitting a request never blocks, and never fails except with [`LogFull`]. The response arrives
+//! as a [`Completion`] on the shard's queue:
 //!
 //! ```
 //! use std::sync::Arc;
@@ -29,25 +29,23 @@
 //! assert!(matches!(receiver.try_recv(), Ok(Completion::Response { token: 42, result: Ok(_) })));
 //! ```
 //!
-//! What a shard asks of them:
-//!
-//! | of | request | answer, and when |
+//! | Store | Request | Response |
 //! |---|---|---|
-//! | log | `append`, `save_vote`, `truncate_after`, `purge_to` | `Done`, when it is fsynced |
-//! | log | `save_committed` | none; durable with a later commit of the lane |
-//! | log | `read`, `load` | `Entries`, `Log`, behind the group's earlier requests |
-//! | state | `persist` | `Completion::Persisted`, when it is taken over |
-//! | state | `read`, `open_slot`, `hash`, `snapshot` | `Rows`, `Slot`, `Hash`, `Snapshot`, of a moment behind every earlier `persist` |
-//! | state | `install_begin`, `install_chunk`, `install_end` | `Done`, `Done`, `Slot`, when the new rows are durable |
-//! | state | `sync` | `Synced`, when everything before it is durable; [`OnSynced`] tells without being asked |
+//! | log | `append`, `save_vote`, `truncate_after`, `purge_to` | `Done`, after the fsync |
+//! | log | `save_committed` | none; durable with a later commit |
+//! | log | `read`, `load` | `Entries`, `Log`, after the group's earlier requests |
+//! | state | `persist` | `Completion::Persisted`, once written but before the fsync |
+//! | state | `read`, `open_raft_group`, `hash`, `snapshot` | `Rows`, `RaftGroup`, `Hash`, `Snapshot`, reflecting every earlier `persist` |
+//! | state | `install_begin`, `install_chunk`, `install_end` | `Done`, `Done`, `RaftGroup` once the new rows are durable |
+//! | state | `sync` | `Synced`, once all earlier writes are durable; see also [`OnSynced`] |
 //!
-//! Every queue is bounded in bytes. The log refuses an append when its queue is full and gives it
-//! back; the state takes everything, since what was applied can't be refused, and whoever applies
-//! watches what is under way. A failed write or fsync ends a lane for good: [`OnFatal`] is called,
-//! and everything from then on is answered [`StorageError::Poisoned`].
+//! Every queue is bounded in bytes. The log rejects an append when its queue is full. The state
+//! store cannot reject applied rows, so callers limit the bytes in flight. A failed write or fsync
+//! poisons the database: [`OnFatal`] is called, and all later requests fail with
+//! [`StorageError::Poisoned`].
 //!
-//! For real, [`Storage::open`] gives both handles; [`MemoryLog`] and [`MemoryState`] are their
-//! twins for tests and the simulator, held to the same contract by the same tests.
+//! [`Storage::open`] provides the on-disk implementations. [`MemoryLog`] and [`MemoryState`] serve
+//! tests and the simulator, and pass the same contract tests.
 
 mod alarm;
 mod bad_blocks;
@@ -96,15 +94,15 @@ pub use state::{OnSynced, OpenedSlot, SnapshotReader, StateLane, StateOptions, S
 pub use storage::{OPEN_COUNT_MAX, Storage, StorageOptions, WORK_COUNT_MAX};
 pub use volume::Volume;
 
-/// The most that one [`Read::Messages`](jindou_core::row::Read::Messages) brings, in bytes of
-/// payload (and 64 per message); the first message may be larger.
+/// Size limit of a [`Read::Messages`](jindou_core::row::Read::Messages) response: payload bytes
+/// plus 64 per message. The first message may exceed it.
 pub const MESSAGES_SIZE_MAX: usize = 16 << 20;
 
-/// The same for all messages of one [`Read::Summaries`](jindou_core::row::Read::Summaries): what does
-/// not fit is left out of the later digests. One call may read all slots at once.
+/// Size limit of the messages in a [`Read::Summaries`](jindou_core::row::Read::Summaries) response.
+/// Later summaries omit messages that do not fit. One request may read all Raft groups at once.
 pub const SUMMARIES_SIZE_MAX: usize = 8 << 20;
-/// The most bytes of streams in one answer: it must fit a link between nodes.
+/// Size limit of the streams in one response, which must fit in a link frame.
 pub const STREAMS_SIZE_MAX: usize = 8 << 20;
 
-/// The same for the notices and messages of one [`Read::Notices`](jindou_core::row::Read::Notices).
+/// Size limit of the webhook events and their messages in one response.
 pub const NOTICES_SIZE_MAX: usize = 1 << 20;

@@ -1,4 +1,5 @@
-//! The log of all groups of a node: what it promises, whoever keeps it.
+//! Raft log storage for all groups of a node: the [`LogStorage`] contract and its on-disk
+//! implementation.
 
 mod batch;
 mod held;
@@ -22,34 +23,34 @@ pub use self::{
 };
 use crate::{completion::Done, error::StorageError};
 
-/// Called once, from a thread of the storage or a shard, when a database can't be trusted any more
-/// ([`StorageError::Poisoned`]). The process must stop acknowledging and end.
+/// Called once, from a storage thread or shard, when a database is poisoned
+/// ([`StorageError::Poisoned`]). The process must stop acknowledging writes and exit.
 pub type OnFatal = Arc<dyn Fn(&StorageError) + Send + Sync>;
 
-/// What is stored of a group, read at its start.
+/// A group's persistent log state, loaded when the group starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
-    /// The vote saved last.
+    /// The last saved vote.
     pub vote: Option<Bytes>,
-    /// What [`LogStorage::save_committed`] saved last; may be older than what was handed over.
+    /// The position from [`LogStorage::save_committed`]. May lag behind the last call.
     pub committed: Option<Bytes>,
-    /// The last purged index and the caller's mark of it.
+    /// The last purged index and the caller's opaque mark.
     pub purged: Option<(u64, Bytes)>,
     /// The lowest index that can be read.
     pub first: Option<u64>,
     /// The highest index.
     pub last: Option<u64>,
-    /// The newest entries, ascending and without holes up to `last`: as many as fit the size that
-    /// was asked for, and at least one if there is any.
+    /// The newest consecutive entries, ending at `last`. Limited to the requested size, but
+    /// includes at least one entry if any exist.
     pub tail: Vec<(u64, Bytes)>,
 }
 
-/// The log's queue holds as many bytes as it may. Nothing happened; the request is given back.
-/// Answers that come in show that there is room again.
+/// The log queue is full, and the request is returned unprocessed. Retry after a completion
+/// arrives.
 pub struct LogFull {
-    /// As handed in.
+    /// The rejected entries.
     pub entries: Vec<(u64, Bytes)>,
-    /// As handed in.
+    /// The unused response handle.
     pub done: Done,
 }
 
@@ -59,22 +60,21 @@ impl fmt::Debug for LogFull {
     }
 }
 
-/// The Raft log and votes of all groups of a node. A node view: every shard holds a handle.
+/// The Raft logs and votes of all groups on a node. Every shard holds a handle.
 ///
-/// Requests of one group take effect in the order in which they were handed over, reads included;
-/// between groups nothing is promised but that one fsync covers everything that waited for it.
-/// No method blocks. An fsync that fails is final: that request and every one after it is answered
-/// [`StorageError::Poisoned`].
+/// A group's requests, including reads, take effect in submission order. Groups share fsyncs but
+/// are not ordered relative to each other. No method blocks. After a failed fsync, that request and
+/// all later ones fail with [`StorageError::Poisoned`].
 pub trait LogStorage: Send + Sync {
-    /// Appends entries of ascending index. `Done` means that they are fsynced.
+    /// Appends entries in index order. `Done` means that they are fsynced.
     ///
-    /// The one request that is refused when the queue is full: entries are the bulk of it. One
-    /// append of any size is taken when the queue is empty.
+    /// Only appends are rejected when the queue is full, since they make up most of it. An empty
+    /// queue accepts one append of any size.
     fn append(&self, group: u16, entries: Vec<(u64, Bytes)>, done: Done) -> Result<(), LogFull> {
         self.append_with(group, entries, None, done)
     }
 
-    /// The same with a vote: after a crash both are there, or neither.
+    /// Appends entries and saves a vote atomically.
     fn append_with(
         &self,
         group: u16,
@@ -86,34 +86,34 @@ pub trait LogStorage: Send + Sync {
     /// Saves the group's vote. `Done` means that it is fsynced.
     fn save_vote(&self, group: u16, vote: Bytes, done: Done);
 
-    /// Removes every entry after `index`; all of them when `None`. `Done` means that this is
-    /// fsynced: a removed entry does not come back.
+    /// Removes all entries after `index`, or every entry if `None`. `Done` means that the
+    /// truncation is fsynced.
     fn truncate_after(&self, group: u16, index: Option<u64>, done: Done);
 
-    /// Forgets the entries up to `index`, whose effects are durable elsewhere. `mark` is what the
-    /// caller wants to know of the last purged entry at the next start. Rows go when it suits.
+    /// Purges entries up to `index`, whose effects must be durable elsewhere. `mark` describes the
+    /// last purged entry and is returned by `load`. Space is reclaimed lazily.
     fn purge_to(&self, group: u16, index: u64, mark: Bytes, done: Done);
 
-    /// Notes how far the group has committed. A hint for the next start: not fsynced by itself,
-    /// but with what is fsynced when the last hint is a second old, or at the end.
+    /// Records the commit position, best effort. It piggybacks on another fsync at most once per
+    /// second, and is saved at shutdown.
     fn save_committed(&self, group: u16, committed: Bytes);
 
-    /// Reads entries of `range` that exist, ascending: as many as fit `size_max` bytes, and at
-    /// least one if there is any. Answers [`Outcome::Entries`](crate::Outcome::Entries).
+    /// Reads the existing entries in `range`, in order: up to `size_max` bytes, but at least one.
+    /// Responds with [`Outcome::Entries`](crate::Outcome::Entries).
     fn read(&self, group: u16, range: Range<u64>, size_max: usize, done: Done);
 
-    /// What is stored of a group. `tail` holds about `tail_size_max` bytes. Answers
+    /// Loads a group's state with about `tail_size_max` bytes of entries. Responds with
     /// [`Outcome::Log`](crate::Outcome::Log).
     fn load(&self, group: u16, tail_size_max: usize, done: Done);
 
-    /// Bytes that wait in the queue.
+    /// Queued bytes.
     fn queue_size(&self) -> usize;
 
-    /// How much was fsynced since the directory was made: a number that rises with every write, also over restarts, and
-    /// is as old as the disk.
+    /// The number of durable writes since the directory was created. It increases across restarts,
+    /// and decreases only if the disk is rolled back.
     fn written(&self) -> u64;
 
-    /// How long commits took, their fsync included, since the start.
+    /// Commit latencies since startup, including the fsync.
     fn fsyncs(&self) -> Durations {
         Durations::default()
     }

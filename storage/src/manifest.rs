@@ -1,16 +1,16 @@
-//! The files by which fjall finds the tables of a closed database.
+//! Verifies the files through which fjall locates a closed database's tables.
 //!
 //! ```text
-//! <database>/version                  written when the database was made
-//!            keyspaces/0/             the names of the others
-//!            keyspaces/<n>/current    which manifest counts: id u64 | xxh3 u128 of it | 0 u8
-//!            keyspaces/<n>/v<id>      the manifest: which tables there are            little-endian
+//! <database>/version                written at creation
+//!            keyspaces/0/           catalog: the names of the other keyspaces
+//!            keyspaces/<n>/current  active manifest: id u64 | xxh3 u128 | 0 u8
+//!            keyspaces/<n>/v<id>    manifest: the list of tables          little-endian
 //!            keyspaces/<n>/tables/
 //! ```
 //!
-//! fjall does not compare the checksum, and takes a keyspace without `current` for one that was
-//! never finished: it deletes its tables. So both are looked at here first. Only a keyspace with a
-//! name counts: what was deleted loses its name first, and its files in any order.
+//! fjall does not verify the checksum, and deletes the tables of a keyspace without `current` as
+//! unfinished. Both are therefore checked here first. Only cataloged keyspaces matter: deletion
+//! removes the name first, then the files in any order.
 
 use std::{
     fs,
@@ -27,8 +27,8 @@ use crate::{error::OpenError, synced::Synced};
 /// The keyspace that holds the names.
 const NAMES: u64 = 0;
 
-/// Looks at all keyspaces. Changes nothing, but for a database that was never finished: that one is
-/// removed, to be made again.
+/// Verifies all keyspaces. Read-only, except that a partly created database is removed so that it
+/// can be recreated.
 pub(crate) fn check(database: &Path, synced: Synced) -> Result<(), OpenError> {
     let failed = |source| OpenError::Io { path: database.to_owned(), source };
     let numbers = names(&database.join("keyspaces")).map_err(failed)?;
@@ -37,7 +37,7 @@ pub(crate) fn check(database: &Path, synced: Synced) -> Result<(), OpenError> {
         if !numbers.is_empty() || synced.last > 0 {
             return Err(damaged(&version, "it is missing or empty"));
         }
-        // A first start that was killed early; fjall would find its files in the way.
+        // The first startup crashed early, and fjall would fail on the leftovers.
         return found(fs::remove_dir_all(database)).map(|_| ()).map_err(failed);
     }
     let mut numbers: Vec<u64> = numbers.iter().filter_map(|number| number.parse().ok()).collect();
@@ -68,7 +68,7 @@ fn damaged(path: &Path, reason: &str) -> OpenError {
     OpenError::Damaged { path: path.to_owned(), reason: reason.to_owned() }
 }
 
-/// Whether a keyspace is whole, or was never finished: then it has no tables.
+/// Checks that a keyspace is intact, or unfinished and without tables.
 fn keyspace(path: &Path, is_needed: bool) -> Result<(), OpenError> {
     let failed = |source| OpenError::Io { path: path.to_owned(), source };
     let current = path.join("current");
@@ -91,7 +91,7 @@ fn keyspace(path: &Path, is_needed: bool) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// The numbers of the keyspaces that have a name. fjall removes the others when it opens the database.
+/// The keyspace IDs in the catalog. fjall deletes all others on open.
 fn named_keyspaces(database: &Path) -> fjall::Result<Vec<u64>> {
     let path = database.join("keyspaces").join(NAMES.to_string());
     let counter = SequenceNumberCounter::default;
@@ -104,14 +104,14 @@ fn named_keyspaces(database: &Path) -> fjall::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Id and checksum of the manifest that counts.
+/// Parses `current`: the active manifest's ID and checksum.
 pub(crate) fn parse(current: &[u8]) -> Option<(u64, u128)> {
     let (id, rest) = current.split_first_chunk()?;
     let (sum, rest) = rest.split_first_chunk()?;
     (rest == [0]).then(|| (u64::from_le_bytes(*id), u128::from_le_bytes(*sum)))
 }
 
-/// What stands in a directory; nothing when it is missing.
+/// A directory's entry names; empty if it is missing.
 fn names(directory: &Path) -> io::Result<Vec<String>> {
     let Some(entries) = found(fs::read_dir(directory))? else {
         return Ok(Vec::new());
@@ -169,7 +169,7 @@ mod tests {
         }
     }
 
-    /// The name goes first, then `current`, then the rest in any order.
+    /// Deletion removes the name, then `current`, then the other files in any order.
     #[test]
     fn a_keyspace_that_was_being_deleted_is_no_damage() {
         let dir = tempfile::tempdir().unwrap();

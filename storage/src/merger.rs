@@ -1,10 +1,13 @@
-//! Merges the small new tables of a keyspace with each other, so that fjall merges them with the old ones less often.
+//! Intra-L0 compaction: merges a keyspace's small new tables with each other to reduce write
+//! amplification.
 //!
-//! fjall merges every four flushes with all that they overlap in the next level, up to 256 MiB, however small they are.
-//! Most are small: they hold pointers into blob files, or were sealed for a journal's sake. And they overlap everything,
-//! since each channel grows at its own place. So three become one before the fourth comes, while that is the cheaper way.
+//! Every four flushes, however small, fjall merges L0 with all overlapping tables of the next
+//! level, up to 256 MiB. Most flushes are small, because they hold blob pointers or were made to
+//! release a journal. They also overlap everything, because each channel grows at its own key. So
+//! three L0 tables are merged before the fourth arrives, as long as that is cheaper.
 //!
-//! lsm-tree takes no strategy of ours, and has `PullDown` for its tests only. Read that and `Leveled` again with each new version.
+//! lsm-tree accepts no custom strategy, and provides `PullDown` only for its tests. Review it and
+//! `Leveled` on every upgrade.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -17,16 +20,16 @@ use lsm_tree::compaction::PullDown;
 
 use crate::alarm::Alarm;
 
-/// Must be less than fjall waits for. It then leaves the tables alone, unless no two of them overlap: `PullDown` does not
-/// look whether another compaction has them.
+/// Must be below fjall's L0 trigger, so that fjall leaves the tables alone unless they are
+/// disjoint. `PullDown` does not check for concurrent compactions.
 const TABLE_COUNT: usize = 3;
-/// Bytes of the tables of a merge. A flush of the same keyspace waits for its end.
+/// Maximum input size. A merge blocks flushes of its keyspace.
 const SIZE_MAX: u64 = 16 << 20;
 
-/// Merges one keyspace at a time, on a thread that ends with the merge. Waits for that when dropped.
+/// Compacts one keyspace at a time on a temporary thread, which is joined on drop.
 pub(crate) struct Merger {
     database: Database,
-    /// A merge that fails ends the node, as one of fjall's does.
+    /// A failed merge is fatal, like a failed fjall compaction.
     alarm: Alarm,
     running: Option<JoinHandle<()>>,
 }
@@ -36,7 +39,7 @@ impl Merger {
         Self { database, alarm, running: None }
     }
 
-    /// Begins a merge for the first of these for which it pays, unless one is under way.
+    /// Starts compacting the first eligible keyspace, unless a merge is running.
     pub(crate) fn look<'a>(&mut self, mut keyspaces: impl Iterator<Item = &'a Keyspace>) {
         let is_free = self.running.as_ref().is_none_or(JoinHandle::is_finished);
         if is_free
@@ -53,12 +56,12 @@ impl Merger {
                 };
                 alarm.raise(&format!("merging tables of {}: {reason}", &**keyspace.name()));
             };
-            // Without a thread the next look tries again.
+            // If spawning fails, the next poll retries.
             self.running = Builder::new().name("state-merger".into()).spawn(work).ok();
         }
     }
 
-    /// Reports a failed flush or compaction, which an idle lane would not notice.
+    /// Reports a failed flush or compaction, which an idle state thread would not notice.
     pub(crate) fn check_workers(&self) {
         if let Err(e) = self.database.persist(PersistMode::Buffer) {
             self.alarm.raise(&e.to_string());
@@ -78,9 +81,10 @@ impl Drop for Merger {
     }
 }
 
-/// The new table is made like those of the last level: compressed, and with its index and filter in the block cache.
+/// The output uses last-level settings: compressed, with its index and filter in the block cache.
 fn merge(database: &Database, keyspace: &Keyspace) -> lsm_tree::Result<()> {
-    // The merged table is put first, as the newest. A table that was flushed meanwhile would be hidden by older values.
+    // The output is inserted as the newest table, so it would shadow a concurrent flush with older
+    // values.
     let _no_flush = keyspace.tree.get_flush_lock();
     if !is_due(keyspace) {
         return Ok(());
@@ -107,8 +111,8 @@ fn is_due(keyspace: &Keyspace) -> bool {
     )
 }
 
-/// Merges that each add as much as this one have written `size² / (2 × added)` by now. They go on until that is half of
-/// what the merge with the next level writes.
+/// Repeated merges that each add `added` bytes have written `size² / (2 × added)` so far. Continue
+/// until that reaches half the cost of merging into the next level.
 fn pays(size: u64, largest_size: u64, next_size: u64) -> bool {
     let added = size - largest_size;
     size <= SIZE_MAX && size * size <= added.saturating_mul(next_size)
@@ -129,7 +133,7 @@ mod tests {
 
     const KEY_COUNT: u32 = 20_000;
 
-    /// By calculation: bytes that are written for each that is flushed, beside a next level of this size.
+    /// Modelled write amplification for the given flush and next-level sizes.
     fn amplification(flush_size: u64, next_size: u64) -> u64 {
         let (mut merged, mut written) = (flush_size, 0);
         while pays(merged + 2 * flush_size, merged, next_size) {
@@ -148,7 +152,7 @@ mod tests {
         assert_eq!(found, [33, 8, 9, 2]);
     }
 
-    /// A keyspace with many old rows, some of them in blob files, and all that it should hold.
+    /// A keyspace with many old rows, some in blob files, and its expected contents.
     struct Grown {
         database: Database,
         keyspace: Keyspace,
@@ -192,7 +196,7 @@ mod tests {
             self.keyspace.rotate_memtable_and_wait().unwrap();
         }
 
-        /// A merger, and what it tells the node.
+        /// A compactor and the fatal errors it reports.
         fn merger(&self) -> (Merger, flume::Receiver<String>) {
             let (told, failures) = flume::unbounded();
             let on_fatal = Arc::new(move |e: &StorageError| told.send(format!("{e}")).unwrap());
@@ -237,7 +241,7 @@ mod tests {
         let mut grown = Grown::new(dir.path());
         let mut merger = Merger::new(grown.database.clone(), Alarm::panicking());
         for round in 1..=3 {
-            // So many that the merge takes longer than the next flush.
+            // Enough rows that the merge outlasts the next flush.
             (0..KEY_COUNT).step_by(8).for_each(|key| grown.insert(key, vec![round]));
             grown.flush(round);
         }

@@ -1,4 +1,5 @@
-//! The applied state of all slots of a node: what it promises, whoever keeps it.
+//! Applied state for all Raft groups of a node: the [`StateStorage`] contract and its on-disk
+//! implementation.
 
 pub(crate) mod chunk;
 mod export;
@@ -29,21 +30,21 @@ pub use self::lane::{StateLane, StateOptions};
 pub(crate) use self::store::table_options;
 use crate::completion::{CompletionSender, Done};
 
-/// Called from the lane's thread after the state was fsynced, with the last durable applied entry
-/// of every slot that moved since the last call: the log may be purged up to there.
+/// Called on the state thread after an fsync, with the durable applied position of each Raft group
+/// that advanced. Its log may be purged up to there.
 pub type OnSynced = Arc<dyn Fn(&[(SlotId, LogId)]) + Send + Sync>;
 
-/// A slot as it is found.
+/// A Raft group's state when it is opened.
 #[derive(Clone, Debug, Default)]
 pub struct OpenedSlot {
-    /// What the shard needs before its first step with the slot; holds the applied position.
+    /// The rows that a shard needs to start the group, including the applied position.
     pub rows: SlotRows,
     /// The last Raft membership that was applied, as the caller wrote it.
     pub membership: Option<Bytes>,
 }
 
-/// A slot's rows at one moment, handed out in chunks of about 1 MiB. Holds that moment's state
-/// alive until it is dropped.
+/// A point-in-time view of a Raft group's rows, read in chunks of about 1 MiB. Pins that view until
+/// dropped.
 pub struct SnapshotReader {
     pub slot: SlotId,
     /// The last applied entry in it.
@@ -63,8 +64,8 @@ impl SnapshotReader {
         Self { slot, applied, membership, next }
     }
 
-    /// Asks for the next chunk. Answers [`Outcome::Chunk`](crate::Outcome::Chunk), `None` after
-    /// the last one. Chunks are opaque, carry their own checksum and must be installed in order.
+    /// Requests the next chunk. Responds with [`Outcome::Chunk`](crate::Outcome::Chunk), which is
+    /// `None` after the last. Chunks are opaque and checksummed, and must be installed in order.
     pub fn next(&mut self, done: Done) {
         (self.next)(done);
     }
@@ -79,51 +80,50 @@ impl fmt::Debug for SnapshotReader {
     }
 }
 
-/// The applied state of all slots of a node. A node view: every shard holds a handle.
+/// The applied state of all Raft groups on a node. Every shard holds a handle.
 ///
-/// Requests take effect in the order in which they were handed over; a read sees every
-/// [`Persist`] before it. No method blocks. What was persisted is durable only after a sync (the
-/// log is the truth until then); after a crash each slot is found at some applied position, at
-/// least the one that was synced last, with exactly the rows that belong to it.
+/// Requests take effect in submission order, so a read sees every earlier [`Persist`]. No method
+/// blocks. Writes are durable only after a sync; until then the Raft log is authoritative. After a
+/// crash, each group is at or beyond its last synced position, with exactly that position's rows.
 pub trait StateStorage: Send + Sync {
-    /// Rows and applied position, together or not at all. Always taken: what was applied can't be
-    /// refused. The bound is the shard's ([`Completion::Persisted`](crate::Completion::Persisted)
-    /// goes to `from` with the size of what was taken over; a shard stops proposing while too much
-    /// is under way) and the replay's, which looks at [`StateStorage::queue_size`].
+    /// Writes rows and the applied position atomically. Never rejects, so callers provide
+    /// backpressure: a shard stops proposing until
+    /// [`Completion::Persisted`](crate::Completion::Persisted) reports enough bytes to `from`, and
+    /// log replay watches [`StateStorage::queue_size`].
     fn persist(&self, persist: Persist, from: &CompletionSender);
 
-    /// A question. Answers [`Outcome::Rows`](crate::Outcome::Rows); a failure comes as
-    /// [`Rows::Failed`](jindou_core::row::Rows::Failed), so that it can go to the shard as it is.
+    /// Reads rows. Responds with [`Outcome::Rows`](crate::Outcome::Rows); errors arrive as
+    /// [`Rows::Failed`](jindou_core::row::Rows::Failed), which can be passed straight to the shard.
     fn read(&self, slot: SlotId, read: Read, done: Done);
 
-    /// What a shard and its Raft group need of a slot at start. Answers
-    /// [`Outcome::Slot`](crate::Outcome::Slot).
+    /// Loads the state needed to start a Raft group. Responds with
+    /// [`Outcome::RaftGroup`](crate::Outcome::RaftGroup).
     fn open_slot(&self, slot: SlotId, done: Done);
 
-    /// The slot as it is now. Answers [`Outcome::Snapshot`](crate::Outcome::Snapshot). What is in
-    /// it is not necessarily durable here.
+    /// Takes a snapshot, which may include unsynced rows. Responds with
+    /// [`Outcome::Snapshot`](crate::Outcome::Snapshot).
     fn snapshot(&self, slot: SlotId, done: Done);
 
-    /// Begins to take over a snapshot from another node. The slot's rows stay as they are until
-    /// the end; an install of the same slot that was begun before is given up.
+    /// Starts receiving a snapshot, aborting any earlier install for the group. Its rows are
+    /// unchanged until `install_end`.
     fn install_begin(&self, slot: SlotId, done: Done);
 
-    /// The next chunk, in the order of the reader that made it. `Done` when it is taken over.
+    /// Adds the next chunk, in export order. Responds with `Done` once it is accepted.
     fn install_chunk(&self, slot: SlotId, chunk: Bytes, done: Done);
 
-    /// All chunks are handed over: replaces the slot's rows by them, durably. A crash leaves the
-    /// old rows or the new ones. Answers [`Outcome::Slot`](crate::Outcome::Slot) with the new
-    /// state; an error leaves the old.
+    /// Atomically and durably replaces the group's rows with the received chunks. Responds with the
+    /// new state as [`Outcome::RaftGroup`](crate::Outcome::RaftGroup). An error leaves the old
+    /// rows.
     fn install_end(&self, slot: SlotId, done: Done);
 
-    /// A hash over all rows of the slot and its applied position: equal on all replicas that
-    /// applied the same entries. Answers [`Outcome::Hash`](crate::Outcome::Hash).
+    /// Hashes the group's rows and applied position. Replicas that applied the same entries agree.
+    /// Responds with [`Outcome::Hash`](crate::Outcome::Hash).
     fn hash(&self, slot: SlotId, done: Done);
 
-    /// Fsyncs everything handed over before. Answers [`Outcome::Synced`](crate::Outcome::Synced).
-    /// The storage also does this by itself every few seconds and megabytes.
+    /// Fsyncs all earlier writes. Responds with [`Outcome::Synced`](crate::Outcome::Synced). Syncs
+    /// also happen automatically, by time and by size.
     fn sync(&self, done: Done);
 
-    /// Bytes that wait in the queue.
+    /// Queued bytes.
     fn queue_size(&self) -> usize;
 }

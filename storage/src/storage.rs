@@ -14,34 +14,33 @@ use crate::{
     synced,
 };
 
-/// Tables that the databases keep open if they may.
+/// The default limit on cached table descriptors.
 pub const OPEN_COUNT_MAX: usize = 512 + 64;
-/// Files that they have open beside those: journals, locks, what is merged and installed.
+/// Additional descriptors for journals, locks, compactions and installs.
 pub const WORK_COUNT_MAX: usize = 48;
 
-/// What a node's storage needs to know.
+/// Options for [`Storage::open`].
 #[derive(Clone)]
 pub struct StorageOptions {
-    /// The data directory: missing, empty or ours.
+    /// The data directory. Must be missing, empty or created by Jindou.
     pub path: PathBuf,
-    /// Whose data it is.
+    /// The node that owns the data.
     pub node: NodeId,
-    /// The slots of the cluster; fixed for good.
+    /// The cluster's slot layout, which never changes.
     pub slots: Slots,
-    /// Bytes of the state database's blocks kept in memory ([`StateOptions::cache_size`]).
+    /// The state database's block cache size ([`StateOptions::cache_size`]).
     pub state_cache_size: u64,
-    /// Tables of both databases that are kept open, at least 9; usually [`OPEN_COUNT_MAX`].
+    /// Maximum open tables across both databases. At least 9; usually [`OPEN_COUNT_MAX`].
     pub open_count_max: usize,
-    /// Shards that can write a log of their own ([`LogOptions::wal_count`]).
+    /// The number of shards that can write a WAL ([`LogOptions::wal_count`]).
     pub wal_count: u16,
-    /// How long what was persisted may wait for its fsync ([`StateOptions::sync_interval`]).
+    /// Maximum time between a state write and its fsync ([`StateOptions::sync_interval`]).
     pub state_sync_interval: Duration,
-    /// Called if a database fails, from its lane's thread. The process must stop acknowledging
-    /// and end.
+    /// Called when a database fails. The process must stop acknowledging writes and exit.
     pub on_fatal: OnFatal,
-    /// Called when applied positions have become durable, from the state lane's thread.
+    /// Called on the state thread when applied positions become durable.
     pub on_synced: OnSynced,
-    /// Called by each lane's thread when it has had nothing to do for a while.
+    /// Called on each storage thread when it becomes idle.
     pub on_idle: OnIdle,
 }
 
@@ -55,7 +54,8 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Opens or makes the data directory, and starts the lanes. Databases recover side by side.
+    /// Opens or creates the data directory and starts the storage threads. Both databases recover
+    /// in parallel.
     pub fn open(options: &StorageOptions) -> Result<Self, OpenError> {
         let dir = DataDir::open(&options.path, options.node, options.slots)?;
         let written_ms = synced::written_ms(&dir.log());
@@ -84,9 +84,10 @@ impl Storage {
         let panicked = |path| OpenError::Database { path, reason: "recovery panicked".into() };
         let start_log = log.map_err(|_| panicked(dir.log()))??;
         let state = state.map_err(|_| panicked(dir.state()))??;
-        // Only now: if the state is corrupt, a repair can replay purged entries from the write-ahead logs.
+        // Reset the WALs only now: if the state is corrupt, a repair can replay purged entries from
+        // them.
         let log = start_log()?;
-        // The databases' own names are durable, too, before anything in them is.
+        // Make the databases' directory entries durable before anything is acknowledged.
         sync_dir(dir.root())
             .map_err(|source| OpenError::Io { path: dir.root().to_owned(), source })?;
         let scrubber =
@@ -94,7 +95,7 @@ impl Storage {
         Ok(Self { scrubber, log: Arc::new(log), state: Arc::new(state), dir, written_ms })
     }
 
-    /// A handle of the log.
+    /// A handle to the Raft log.
     pub fn log(&self) -> Arc<dyn LogStorage> {
         self.log.clone()
     }
@@ -104,7 +105,7 @@ impl Storage {
         self.log.take_wal()
     }
 
-    /// A handle of the state.
+    /// A handle to the applied state.
     pub fn state(&self) -> Arc<dyn StateStorage> {
         self.state.clone()
     }
@@ -119,14 +120,13 @@ impl Storage {
         &self.dir
     }
 
-    /// When the last process to use the directory wrote to the log last, in Unix ms of the clock of then.
-    /// `None`: there was none, or nobody knows.
+    /// The wall-clock time of the previous process's last log write, in Unix ms, if known.
     pub fn written_ms(&self) -> Option<i64> {
         self.written_ms
     }
 
-    /// Performs what was handed over, makes the state durable and closes both databases. Handles
-    /// that are left answer [`StorageError::Closed`](crate::StorageError::Closed).
+    /// Finishes queued requests, syncs the state and closes both databases. Remaining handles fail
+    /// with [`StorageError::Closed`](crate::StorageError::Closed).
     pub fn close(&self) {
         self.scrubber.stop();
         self.state.stop();

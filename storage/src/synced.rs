@@ -1,14 +1,14 @@
-//! `log.synced`, `state.synced`: which commit of a database was fsynced last.
+//! Sync markers (`log.synced`, `state.synced`) record a database's last fsynced commit, to detect
+//! lost writes.
 //!
 //! ```text
 //! <root>/log.synced    0    "JSYN" | first u64 | last u64 | crc32 u32     big-endian
-//!                      512  the same; the two are written in turn
+//!                      512  a second record; the two are written alternately
 //! ```
 //!
-//! Written after every fsync that covers commits, and not fsynced itself: whatever of it reaches
-//! the disk was true before it was written, so an old one only says less. A slot that is torn
-//! does not count. `first` is the commit with which the file began. The file is durable before that
-//! commit is written, so a journal with commits and no file is corruption.
+//! The marker is written after each fsync but not fsynced itself: a stale marker is still a valid
+//! lower bound. A torn record is ignored. `first` is the first commit that the file tracks. The
+//! file is durable before that commit, so a journal with commits but no marker is corruption.
 
 use std::{
     fs::{File, OpenOptions},
@@ -29,35 +29,35 @@ use crate::{
 
 const MAGIC: u32 = u32::from_be_bytes(*b"JSYN");
 const SLOT_SIZE: usize = 24;
-/// In sectors of their own, so that one write can't tear both.
+/// Separate sectors, so that one write cannot tear both.
 const SLOT_PLACES: [u64; 2] = [0, 512];
 
-/// What the file says.
+/// The contents of a marker file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Synced {
-    /// From here on no commit may be missing.
+    /// Commits from this number on must be consecutive.
     pub(crate) first: u64,
-    /// Up to here every commit was fsynced.
+    /// All commits up to this number were fsynced.
     pub(crate) last: u64,
 }
 
 impl Synced {
-    /// There is no file: nothing is known.
+    /// The marker file does not exist.
     pub(crate) const NOTHING: Self = Self { first: u64::MAX, last: 0 };
 }
 
-/// The file that belongs to a database.
+/// The path of a database's marker file.
 pub(crate) fn path_of(database: &Path) -> PathBuf {
     database.with_added_extension("synced")
 }
 
-/// What the file beside a database says.
+/// Reads a database's marker.
 pub(crate) fn read(database: &Path) -> Result<Synced, OpenError> {
     let path = path_of(database);
     read_slots(&path).map_err(|source| OpenError::Io { path, source })
 }
 
-/// When a database was fsynced last, in Unix ms of the clock of then. `None`: never, or nobody knows.
+/// The wall-clock time of the last fsync, in Unix ms, if known.
 pub(crate) fn written_ms(database: &Path) -> Option<i64> {
     let at = path_of(database).metadata().and_then(|file| file.modified()).ok()?;
     i64::try_from(at.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()
@@ -101,19 +101,19 @@ pub(crate) fn decode(slot: &[u8]) -> Option<Synced> {
     parsed.ok()
 }
 
-/// Numbers the commits of an open database, and keeps the file.
+/// Numbers an open database's commits and maintains its marker.
 pub(crate) struct Commits {
     file: File,
     path: PathBuf,
     first: u64,
     last: u64,
-    /// Where the next slot is written, and the one after it.
+    /// The offsets of the next two writes.
     places: [u64; 2],
     failed: bool,
 }
 
 impl Commits {
-    /// `stored` is the number that was found in the database, after it was opened.
+    /// `stored` is the last commit number found in the opened database.
     pub(crate) fn open(database: &Path, stored: Option<u64>) -> Result<Self, OpenError> {
         let path = path_of(database);
         let synced = read(database)?;
@@ -144,22 +144,22 @@ impl Commits {
         self.last
     }
 
-    /// Gives a batch its number, as the last row.
+    /// Adds the next commit number as the batch's last row.
     pub(crate) fn number(&self, batch: &mut OwnedWriteBatch, keyspace: &Keyspace) {
         batch.insert(keyspace, commit::KEY, commit::encode(self.last + 1));
     }
 
-    /// The batch that was numbered last is in the journal.
+    /// Records that the last stamped batch is in the journal.
     pub(crate) fn committed(&mut self) {
         self.last += 1;
     }
 
-    /// Everything that was committed is fsynced.
+    /// Records that all commits are fsynced.
     pub(crate) fn synced(&mut self) {
         if let Err(e) = self.write()
             && !self.failed
         {
-            // Nothing is lost by it but a later look at what the disk has kept.
+            // This only weakens lost-write detection at the next startup.
             self.failed = true;
             tracing::warn!("{} can't be written: {e}", self.path.display());
         }

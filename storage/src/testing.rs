@@ -1,4 +1,4 @@
-//! What the property tests of this crate draw from.
+//! Proptest strategies for this crate's tests.
 
 use bytes::Bytes;
 use jindou_core::{
@@ -12,7 +12,7 @@ use jindou_core::{
 };
 use proptest::{collection::vec, option, prelude::*, sample::select};
 
-/// Short names that repeat, odd ones, and one as long as a channel id may be.
+/// Frequently colliding names, random Unicode, and a maximum-length channel ID.
 pub(crate) fn any_name() -> impl Strategy<Value = Name> {
     prop_oneof![
         4 => select(vec!["ann", "bob", "eve", "ann@bob", "bo"]).prop_map(Name::from),
@@ -25,7 +25,7 @@ pub(crate) fn any_channel() -> impl Strategy<Value = ChannelId> {
     (any_name(), 1u8..4).prop_map(|(id, kind)| ChannelId { id, kind })
 }
 
-/// Client numbers, some of which repeat.
+/// Client message numbers, some of which collide.
 pub(crate) fn any_number() -> impl Strategy<Value = Name> {
     prop_oneof![
         select(vec!["", "n1", "n2", "n3"]).prop_map(Name::from),

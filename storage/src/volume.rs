@@ -1,33 +1,33 @@
-//! How much room there is for the data.
+//! File system capacity and free space.
 
 use std::{io, path::Path};
 
 use nix::sys::statvfs::statvfs;
 
-/// The most that is kept free for what a node can't put off.
+/// Upper limit on the space reserved for writes that cannot be deferred.
 const SPARE_SIZE_MAX: u64 = 1 << 30;
 
 /// A file system, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Volume {
-    /// All of it.
+    /// Total capacity.
     pub size: u64,
-    /// What this process may still write.
+    /// Space available to this process.
     pub free: u64,
 }
 
 impl Volume {
-    /// The one that a path is on.
+    /// Queries the file system that contains `path`.
     ///
     /// # Errors
-    /// The system does not say.
+    /// `statvfs` failed.
     pub fn of(path: &Path) -> io::Result<Self> {
         let figures = statvfs(path)?;
         let size = |blocks: u64| blocks.saturating_mul(figures.fragment_size());
         Ok(Self { size: size(figures.blocks()), free: size(figures.blocks_available()) })
     }
 
-    /// What must stay free for the log and for rows that are applied: a tenth, at most 1 GiB.
+    /// Space that snapshots must leave for the log and applied rows: 10%, at most 1 GiB.
     pub(crate) fn spare(&self) -> u64 {
         (self.size / 10).min(SPARE_SIZE_MAX)
     }

@@ -1,5 +1,5 @@
-//! Bits that flip in the files of a closed database: the next start refuses them, or their reader is
-//! told of the damage and the node with it. What is wrong is never given out, and never missing.
+//! Bit flips in a closed database must fail startup, or fail the read and raise a fatal error. Data
+//! is never silently wrong or missing.
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
@@ -36,7 +36,7 @@ fn counter() -> (OnFatal, Arc<AtomicUsize>) {
     (on_fatal, count)
 }
 
-/// Files below `root` whose path holds `part`, but for empty ones.
+/// Non-empty files under `root` whose path contains `part`.
 fn files(root: &Path, part: &str) -> Vec<PathBuf> {
     let (mut found, mut open) = (Vec::new(), vec![root.to_owned()]);
     while let Some(path) = open.pop() {
@@ -54,7 +54,7 @@ fn files(root: &Path, part: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Flips a bit at several places of a file, one at a time, and puts it back.
+/// Flips one bit at each of several offsets in turn, then restores the file.
 fn flip(path: &Path, mut look: impl FnMut(usize)) {
     let whole = fs::read(path).unwrap();
     for part in [1, 50, 100] {
@@ -85,7 +85,7 @@ fn channel() -> ChannelId {
 }
 
 fn message(seq: u64) -> Arc<Message> {
-    // Long ones lie in files of their own.
+    // Large payloads go to blob files.
     let size = if seq.is_multiple_of(3) { 2_000 } else { 60 };
     Arc::new(Message {
         id: i64::try_from(seq).unwrap(),
@@ -127,12 +127,12 @@ fn make_state(dir: &Path) {
         // Many commits, so that memtables are sealed in between.
         wait(|done| state.sync(done)).unwrap();
     }
-    // Whoever stops leaves everything in tables.
+    // Shutdown flushes everything to tables.
     drop(state);
     assert!(files(&dir.join("state"), "/tables/").len() >= 3 && !files(dir, "/blobs/").is_empty());
 }
 
-/// Reads everything; whether anything failed.
+/// Reads everything and returns whether any read failed.
 fn read_state(state: &StateLane) -> bool {
     let read = Read::Messages {
         channel: channel(),
@@ -223,8 +223,8 @@ fn entry(index: u64) -> (u64, Bytes) {
 
 const GENERATION_SIZE: u64 = 20_000;
 
-/// A log whose entries stand in the journal: so few are not worth a table at the end. The last bytes are
-/// those of the last commit, unless the next generation was being made.
+/// Creates a log too small to be flushed at shutdown. Its journal ends with the last commit, unless
+/// a generation was being created.
 fn make_log(dir: &Path, generation_size_max: u64) {
     let on_fatal: OnFatal = Arc::new(|e| panic!("{e}"));
     let log = open_log_of(generation_size_max, dir, on_fatal).unwrap();
@@ -233,14 +233,14 @@ fn make_log(dir: &Path, generation_size_max: u64) {
         wait(|done| log.save_vote(1, index.to_be_bytes().to_vec().into(), done)).unwrap();
     }
     drop(log);
-    // fjall makes it longer than what it holds.
+    // Strip fjall's preallocated zeros.
     let journal = journal(dir);
     let bytes = fs::read(&journal).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     fs::write(journal, &bytes[..end]).unwrap();
 }
 
-/// Whether everything is there; `None` when the lane says that it can't tell.
+/// Whether the log is complete; `None` if the read fails.
 fn read_log(log: &LogLane) -> Option<bool> {
     match wait(|done| log.load(1, usize::MAX, done)) {
         Ok(Outcome::Log(state)) => {
@@ -286,7 +286,7 @@ fn a_damaged_log_is_refused_or_told() {
     assert!(refused > 0);
 }
 
-/// The journal that is written to.
+/// The active journal.
 fn journal(dir: &Path) -> PathBuf {
     files(&dir.join("log"), ".jnl").pop().unwrap()
 }
@@ -298,7 +298,7 @@ fn every_synced_commit_is_missed_and_what_is_torn_behind_them_is_not() {
     let path = journal(dir.path());
     let whole = fs::read(&path).unwrap();
     let end = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
-    // The last byte of what was acknowledged.
+    // Corrupt acknowledged data, up to its last byte.
     for (change, word) in [(end - 1, "not whole"), (end - 40, "not whole"), (end / 2, "not whole")]
     {
         let mut bytes = whole.clone();
@@ -312,7 +312,7 @@ fn every_synced_commit_is_missed_and_what_is_torn_behind_them_is_not() {
     }
     fs::write(&path, &whole[..end - 1]).unwrap();
     assert!(open_log(dir.path(), counter().0).is_err(), "too short");
-    // What a commit leaves that was under way: its beginning, or all but a page in the middle.
+    // Torn commits: only a prefix, or with a gap in the middle.
     let last = whole[..end].windows(4).rposition(|window| window == b"FJL\x03").unwrap();
     let before = whole[..last].windows(4).rposition(|window| window == b"FJL\x03").unwrap() + 4;
     let batch = &whole[before..end];

@@ -1,4 +1,4 @@
-//! A data directory that is not ours stays as it is, and is told why.
+//! An unusable data directory is rejected with an explanation and left unchanged.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -36,7 +36,7 @@ fn picture(path: &Path) -> Vec<(PathBuf, Option<Vec<u8>>, std::time::SystemTime)
     all
 }
 
-/// Opening fails with a text that holds all the words, and changes nothing.
+/// Asserts that opening fails with all the expected fragments and changes nothing.
 fn refused(path: &Path, words: &[&str]) {
     let before = picture(path);
     let text = open(path).unwrap_err().to_string();
@@ -157,14 +157,14 @@ fn a_directory_serves_one_process_at_a_time() {
     open(dir.path()).unwrap();
 }
 
-/// A volume of another user, as containers get it.
+/// Containers often mount a volume owned by another user.
 #[test]
 fn a_directory_that_we_may_not_read_is_told_with_its_owner() {
     let dir = tempfile::tempdir().unwrap();
     let volume = dir.path().join("volume");
     fs::create_dir(&volume).unwrap();
     fs::set_permissions(&volume, fs::Permissions::from_mode(0o000)).unwrap();
-    // Root may read it: this thread is somebody else meanwhile.
+    // Root could read it, so this thread temporarily switches user.
     let before = setfsuid(Uid::from_raw(65534));
     let text = open(&volume).unwrap_err().to_string();
     setfsuid(before);
@@ -172,7 +172,7 @@ fn a_directory_that_we_may_not_read_is_told_with_its_owner() {
     assert!(text.contains(&format!("{} belongs to user {owner}", volume.display())), "{text}");
 }
 
-/// Tokens stand in it.
+/// The directory contains tokens.
 #[test]
 fn other_users_may_not_look_into_the_directory() {
     let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o777;
@@ -180,7 +180,7 @@ fn other_users_may_not_look_into_the_directory() {
     let new = dir.path().join("new");
     drop(open(&new).unwrap());
     assert_eq!(mode(&new), 0o700);
-    // One of an earlier release, and one whose group was let in.
+    // A world-readable directory, and one shared only with its group.
     for (before, after) in [(0o755, 0o700), (0o750, 0o750)] {
         fs::set_permissions(&new, fs::Permissions::from_mode(before)).unwrap();
         drop(open(&new).unwrap());

@@ -1,7 +1,7 @@
-//! A data directory of every format that was ever released opens, with everything in it.
+//! Data directories of every released format open without loss.
 //!
-//! The newest of `fixtures` was written by `JINDOU_MAKE_FIXTURE=1 cargo test -p jindou-storage --test
-//! format`. None is written again: a change of format gets a fixture of its own beside the others.
+//! `JINDOU_MAKE_FIXTURE=1 cargo test -p jindou-storage --test format` generates the newest fixture.
+//! Never regenerate one: each format change adds its own.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -24,7 +24,7 @@ use jindou_storage::{
 
 const NODE: NodeId = NodeId(1);
 const SLOT: SlotId = SlotId(21);
-/// Of the slot's rows, by format: those of a fixture stay as its build wrote them.
+/// The expected state hash of each format's fixture.
 const HASHES: [u128; FORMAT_VERSION as usize] = [
     248_821_568_922_727_854_783_515_849_219_345_442_417,
     110_852_929_240_539_051_818_157_204_591_685_581_190,
@@ -44,7 +44,7 @@ fn group() -> ChannelId {
     ChannelId::new("群组", 2)
 }
 
-/// One of everything, some of it more than once.
+/// Sample rows of each kind.
 fn rows(index: u64) -> Vec<Row> {
     let message = |seq: u64, size: usize| {
         Row::Message(Arc::new(Message {
@@ -159,7 +159,7 @@ fn make(path: &Path) {
     }
     let log = dir.log();
     drop((dir, receiver));
-    // Once more, so that journals are cut to what they hold.
+    // Reopen to trim the journals.
     open(path).close();
     let options =
         LogOptions { wal_count: 1, gather_time: Duration::from_hours(1), ..LogOptions::new(log) };
@@ -176,7 +176,7 @@ fn make(path: &Path) {
     cut_zeros(path);
 }
 
-/// Journals and write-ahead logs are longer than what they hold.
+/// Strips preallocated space from journals and WALs.
 fn cut_zeros(path: &Path) {
     let log = fs::read_dir(path.join("log")).unwrap();
     for file in fs::read_dir(path).unwrap().chain(log).map(|entry| entry.unwrap().path()) {
@@ -210,8 +210,7 @@ fn open(path: &Path) -> Storage {
     Storage::open(&options(path)).unwrap()
 }
 
-/// Copies the fixture. Version control keeps no empty directories: a keyspace without tables gets
-/// its own back.
+/// Copies a fixture and recreates the empty `tables` directories that Git omits.
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     if from.join("current").exists() {
@@ -223,7 +222,7 @@ fn copy(from: &Path, to: &Path) {
         if entry.file_type().unwrap().is_dir() {
             copy(&entry.path(), &target);
         } else if target.extension().is_some_and(|kind| kind == "wal") {
-            // Puts back what `cut_zeros` removed: padding is left only before a non-zero filler.
+            // Undo `strip_padding`. Trailing zeros remain only if the filler was non-zero.
             let bytes = fs::read(entry.path()).unwrap();
             let filler = if bytes.last() == Some(&0) { 0xff } else { 0 };
             let rest = vec![filler; (16 << 20) - bytes.len()];
@@ -234,13 +233,12 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Builds of before look at the journals alone, and would take a directory for new whose journals stand
-/// aside.
+/// Older builds ignore staged journals, and would mistake the directory for a new one.
 #[test]
 fn a_first_start_that_fails_keeps_older_builds_out() {
     let dir = tempfile::tempdir().unwrap();
     copy(&fixture(2), dir.path());
-    // So that the database does not open.
+    // Make opening the database fail.
     let lock = fs::File::open(dir.path().join("log/lock")).unwrap();
     lock.lock().unwrap();
     assert!(Storage::open(&options(dir.path())).is_err());
@@ -286,7 +284,7 @@ fn every_format_verifies_and_a_rebuild_keeps_everything() {
     }
 }
 
-/// Opens what a build of that format wrote.
+/// Opens a fixture and verifies its contents.
 fn check(path: &Path, version: u32) {
     let storage = open(path);
     let (log, state) = (storage.log(), storage.state());

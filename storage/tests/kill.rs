@@ -1,6 +1,7 @@
-//! A process that writes is killed again and again; what it was told is durable must be there.
+//! Repeatedly kills a writing process and checks that acknowledged writes survive.
 //!
-//! `JINDOU_KILL_ROUNDS=25 cargo test -p jindou-storage --test kill` for more than the everyday 5.
+//! Run `JINDOU_KILL_ROUNDS=25 cargo test -p jindou-storage --test kill` for more than the default 5
+//! rounds.
 
 #![expect(
     clippy::unwrap_used,
@@ -41,8 +42,7 @@ fn rounds() -> u64 {
     std::env::var("JINDOU_KILL_ROUNDS").map_or(5, |text| text.parse().unwrap())
 }
 
-/// Runs one of the tests below as a child, and kills it some time after its first word; gives the
-/// lines that it wrote.
+/// Runs a test as a child process, kills it `after` its first report, and returns its output.
 fn killed_child(test: &str, dir: &Path, after: Duration) -> Vec<String> {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture"])
@@ -76,7 +76,7 @@ fn tell(line: &str) {
     out.flush().unwrap();
 }
 
-/// `<word> <group> <number>`, the highest number of each word and group.
+/// Parses `<label> <group> <number>` lines into the highest number per label and group.
 fn highest(lines: &[String]) -> BTreeMap<(String, u16), u64> {
     let mut told: BTreeMap<_, u64> = BTreeMap::new();
     for line in lines {
@@ -99,7 +99,7 @@ fn open_log(dir: &Path) -> LogLane {
     let options = LogOptions {
         wal_count: 1,
         gather_time: Duration::from_millis(5),
-        // Small, so that kills meet new, cleared and flushed generations.
+        // Small enough that kills hit new, cleared and flushed generations.
         generation_size_max: 200_000,
         memory_size_max: 600_000,
         ..LogOptions::new(dir.join("log"))
@@ -114,7 +114,7 @@ fn load(log: &dyn LogStorage, group: u16) -> LogState {
     }
 }
 
-/// What an entry must hold.
+/// The expected contents of an entry.
 fn entry(group: u16, index: u64) -> Bytes {
     let size = 20 + usize::try_from(index % 700).unwrap();
     let byte = u8::try_from((index + u64::from(group)) % 251).unwrap();
@@ -127,7 +127,7 @@ fn token(kind: u64, group: u16, number: u64) -> u64 {
     kind << 60 | u64::from(group) << 44 | number
 }
 
-/// The child: appends, votes and purges, and tells what has been answered.
+/// Child process: appends, votes and purges, and reports each acknowledgement.
 #[test]
 fn child_writes_the_log() {
     let Ok(dir) = std::env::var(CHILD) else {
@@ -152,7 +152,7 @@ fn child_writes_the_log() {
             let vote = Bytes::from(index.to_be_bytes().to_vec());
             log.save_vote(group, vote, sender.done(token(2, group, index)));
         }
-        // Some keep much for long: it must be carried over or flushed.
+        // Some groups retain many entries, forcing relocation or flushes.
         let keep = match group {
             3 => 5_000,
             4 => 500,
@@ -176,7 +176,7 @@ fn child_writes_the_log() {
         let number = token & ((1 << 44) - 1);
         let word = ["", "entry", "vote", "purge"][usize::try_from(token >> 60).unwrap()];
         tell(&format!("{word} {group} {number}"));
-        // Group 7 falls asleep, and its entries must outlive everyone else's.
+        // Group 7 goes idle, so its entries must outlive all others.
         if word == "entry" && !(group == 7 && number > 20) {
             // Group 4 is slow, and has a few entries in every generation.
             if group != 4 || appended.is_multiple_of(30) {
@@ -252,7 +252,7 @@ fn channel() -> ChannelId {
     ChannelId::new("g", 2)
 }
 
-/// What the entry at `index` does: messages, and rows in other keyspaces that say the same.
+/// The rows of entry `index`: messages, and matching rows in other keyspaces.
 fn persist(slot: SlotId, index: u64) -> Persist {
     let mut rows: Vec<Row> = (1..=BATCH)
         .map(|n| {
@@ -279,7 +279,7 @@ fn persist(slot: SlotId, index: u64) -> Persist {
     Persist { slot, applied: LogId { term: 1, node: 1, index }, rows }
 }
 
-/// Position, last seq, the seq that the sender sent last, and the index in another keyspace.
+/// The applied index, last seq, sender's last seq and received index.
 fn seen(state: &dyn StateStorage, slot: SlotId) -> [u64; 4] {
     let opened = match wait(|done| state.open_slot(slot, done)).unwrap() {
         Outcome::Slot(opened) => *opened,
@@ -307,7 +307,7 @@ fn seen(state: &dyn StateStorage, slot: SlotId) -> [u64; 4] {
     ]
 }
 
-/// The child: applies entries from where each slot stands, and tells what is durable.
+/// Child process: applies entries from each group's position and reports each sync.
 #[test]
 fn child_writes_the_state() {
     let Ok(dir) = std::env::var(CHILD) else {
@@ -358,7 +358,7 @@ fn rows_and_position_survive_the_kill_together() {
     assert!(!told.is_empty(), "the child never synced");
 }
 
-/// Writes two snapshots of a slot, a short and a long one, into files.
+/// Writes a short and a long snapshot of a Raft group to files.
 fn make_snapshots(dir: &Path) {
     let source = open_state(&dir.join("source"), false);
     let (sender, _receiver) = completions(ShardId(0), Arc::new(|| {}));
@@ -392,7 +392,7 @@ fn snapshot_chunks(dir: &Path, name: &str) -> Vec<Bytes> {
     files.iter().map(|file| std::fs::read(file).unwrap().into()).collect()
 }
 
-/// The child: replaces a slot by one snapshot and the other, over and over.
+/// Child process: installs the two snapshots alternately.
 #[test]
 fn child_installs() {
     let Ok(dir) = std::env::var(CHILD) else {

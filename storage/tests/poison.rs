@@ -1,4 +1,4 @@
-//! A write that fails is final: nobody is told that something is durable afterwards.
+//! A failed write poisons the database: nothing is acknowledged afterwards.
 
 #![expect(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests")]
 
@@ -25,10 +25,10 @@ use jindou_storage::{
 const CHILD: &str = "JINDOU_POISON_CHILD";
 const ENTRY_SIZE: usize = 1 << 20;
 
-/// Its files can't grow beyond about 70 MB.
+/// Limits files to about 70 MB.
 const SIZE: &str = "-f 140000";
 
-/// Runs a test of this file in a process with a limit, as ulimit takes it.
+/// Runs a test in a child process with the given `ulimit` arguments.
 fn run_limited(limit: &str, test: &str, dir: &Path) -> String {
     let script = format!("trap '' XFSZ; ulimit {limit}; exec \"$0\" --exact \"$1\" --nocapture");
     let output = Command::new("sh")
@@ -60,7 +60,7 @@ fn counter() -> (OnFatal, Arc<AtomicUsize>) {
 
 fn log_options(dir: &Path) -> LogOptions {
     LogOptions {
-        // Nothing is flushed, so the journal grows until it may not.
+        // Nothing is flushed, so the journal grows until it hits the limit.
         generation_size_max: 1 << 40,
         memory_size_max: 1 << 41,
         ..LogOptions::new(dir.to_owned())
@@ -91,7 +91,7 @@ fn child_log() {
         assert!(index < 999, "the limit was never met");
     }
     assert_eq!(count.load(Ordering::SeqCst), 1);
-    // Small things would fit; they are refused all the same, reads too.
+    // Reads and writes that would fit are rejected too.
     let vote = wait(|done| log.save_vote(1, Bytes::new(), done));
     let read = wait(|done| log.read(1, 0..10, 100, done));
     for result in [vote, read] {

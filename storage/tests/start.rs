@@ -1,7 +1,9 @@
-//! A start after a kill reads the journals, and little else: it takes as long with many channels as with few.
+//! Crash recovery reads little besides the journals, so its cost is independent of the channel
+//! count.
 //!
-//! With 300,000 channels, and the time it takes:
-//! `JINDOU_CHANNELS=300000 cargo test --release -p jindou-storage --test start -- --nocapture`
+//! To time it with 300,000 channels:
+//! `JINDOU_CHANNELS=300000 cargo test --release -p jindou-storage --test startup_cost --
+//! --nocapture`
 
 #![expect(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests")]
 
@@ -25,11 +27,12 @@ use jindou_storage::{Completion, Outcome, Storage, StorageOptions, completions};
 
 const DIR: &str = "JINDOU_START_DIR";
 const SLOT_COUNT: u16 = 64;
-/// What is stored in all, however many channels there are: more than journals may hold.
+/// Total payload bytes for any channel count. Written to both databases, it exceeds the journal
+/// limit.
 const STORED_SIZE: u64 = 400 << 20;
-/// The most that journals of both databases may hold.
+/// The limit on both databases' journals combined.
 const JOURNALS_SIZE_MAX: u64 = 448 << 20;
-/// What a start may read beside them.
+/// The limit on other bytes read at startup.
 const REST_SIZE_MAX: u64 = 32 << 20;
 const IN_FLIGHT: u64 = 256;
 
@@ -37,7 +40,7 @@ fn channel_count() -> u64 {
     std::env::var("JINDOU_CHANNELS").map_or(20_000, |text| text.parse().unwrap())
 }
 
-/// Opens a directory as a node does. `synced` is told what may be purged.
+/// Opens a directory as a node does. `synced` collects purgeable positions.
 fn open(path: &Path, synced: Arc<Mutex<Vec<(SlotId, LogId)>>>) -> Storage {
     Storage::open(&StorageOptions {
         path: path.to_owned(),
@@ -93,7 +96,7 @@ fn place(number: u64) -> (SlotId, u64) {
     (SlotId(u16::try_from(number % slots).unwrap()), number / slots + 1)
 }
 
-/// The process that is killed: each channel is an entry of the log first, and applied when that is durable.
+/// Child process: appends one entry per channel, and applies it once durable.
 #[test]
 fn child() {
     let Ok(dir) = std::env::var(DIR) else {
@@ -145,7 +148,7 @@ fn journals_size(path: &Path) -> u64 {
     sizes.sum()
 }
 
-/// What this process has read so far.
+/// Bytes read by this process so far.
 fn read_size() -> u64 {
     let text = fs::read_to_string("/proc/self/io").unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap();

@@ -1,4 +1,4 @@
-//! Nobody founds a cluster beside data that exists.
+//! Cluster bootstrap, which must never happen next to existing data.
 
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ fn two_machines_that_come_back_empty_wait_for_the_third_and_hide_nothing() {
     let mut machines = Machines::start(3);
     let mut written = Written::default();
     written.write(&machines.0[0], 100);
-    // So that the third has all of it, too.
+    // Stop gracefully, so that node 3 has all the data too.
     for node in &mut machines.0 {
         assert!(node.terminate().0.success());
     }
@@ -71,12 +71,12 @@ fn two_machines_that_come_back_empty_wait_for_the_third_and_hide_nothing() {
     assert!(text.contains("node 1 or 2 is back"), "{text}");
     assert!(machines.0.iter().all(|node| !node.serves()));
 
-    // The two disks are lost for ever. The third goes on alone, the others join it.
+    // Two disks are permanently lost. Node 3 is recovered as a single node, and the others join it.
     let told = machines.operate(2, &["cluster", "recover", "3"]);
     let text = String::from_utf8_lossy(&told.stdout).into_owned();
     assert!(told.status.success() && text.contains("a cluster of its own now"), "{told:?}");
     machines.wait_all();
-    // That was done, and is not done again to those who have joined.
+    // A restart must not repeat the recovery and evict the nodes that joined.
     machines.0[2].kill();
     machines.0[2].restart();
     machines.await_copies(0, 3);
@@ -84,7 +84,7 @@ fn two_machines_that_come_back_empty_wait_for_the_third_and_hide_nothing() {
     machines.0.iter().for_each(|node| written.check(node));
 }
 
-/// `docs/operation.md`, "When a majority is lost for ever". The first node leads the cluster's own group, and goes on.
+/// Forced recovery after permanent quorum loss. The survivor, node 1, leads the metadata group.
 #[test]
 fn who_came_back_empty_to_a_lost_cluster_joins_the_new_one_when_emptied_again() {
     let mut machines = Machines::start(3);
@@ -117,7 +117,7 @@ fn a_node_that_is_stopped_while_it_begins_serves_the_next_time() {
     let mut node = Node::prepare(&[]);
     for _ in 0..6 {
         node.launch();
-        // Where it is cut off is the point: there is nothing to wait for.
+        // The sleep chooses the kill point; it does not wait for a condition.
         std::thread::sleep(Duration::from_millis(dice.between(20, 700)));
         node.kill();
     }
@@ -129,12 +129,12 @@ fn a_node_that_is_stopped_while_it_begins_serves_the_next_time() {
     written.check(&node);
 }
 
-/// What group 0 has told it of the cluster may not be on its disk yet.
+/// The cluster metadata may not be on its disk yet.
 #[test]
 fn a_node_that_dies_when_its_cluster_has_just_begun_is_let_in_again() {
     for ms in [500, 700, 900, 1_000] {
         let mut machines = Machines::start(3);
-        // Where it is cut off is the point: there is nothing to wait for.
+        // The sleep chooses the kill point; it does not wait for a condition.
         std::thread::sleep(Duration::from_millis(ms));
         machines.0[2].kill();
         machines.0[2].restart();

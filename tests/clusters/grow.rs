@@ -1,4 +1,5 @@
-//! A single node becomes a cluster of three by the guide's variables alone.
+//! Growing a single node to three, using only the environment variables in WuKongIM's deployment
+//! guide.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -11,7 +12,7 @@ use crate::support::api::Api;
 use crate::support::node::Node;
 use crate::support::{client::Channel, eventually, variable};
 
-/// Sends one message after the other until it is told to stop, and tells for how long none was taken at most.
+/// Sends messages until stopped, and returns the longest gap between successes.
 fn longest_refusal(api: &Api, is_over: &AtomicBool) -> Duration {
     let api = api.clone().within(Duration::from_secs(5));
     let (to, mut last, mut longest) = (Channel::person("bob"), Instant::now(), Duration::ZERO);
@@ -61,7 +62,7 @@ fn one_node_with_data_becomes_three_whoever_starts_first() {
     );
     written.write(&machines.0[1], 24);
     machines.0.iter().for_each(|node| written.check(node));
-    // Each has all of it: two are enough without the first.
+    // The data is fully replicated: the two new nodes serve without the first.
     machines.0[0].kill();
     written.write(&machines.0[1], 24);
     written.check(&machines.0[2]);
@@ -95,10 +96,10 @@ fn a_node_that_has_lost_its_disk_begins_no_cluster_beside_its_own() {
     machines.await_copies(1, 3);
     machines.0[0].kill();
     machines.0[0].wipe();
-    // Its configuration names nobody else.
+    // It has no configured peers.
     machines.0[0].launch();
     machines.await_word(0, "takes this node for a member of its cluster");
-    // Named where its cluster is, it gets everything back.
+    // With a seed it rejoins and recovers all data.
     machines.0[0].kill();
     let seed = machines.member(1);
     machines.0[0].set("WK_CLUSTER_SEED", &seed);
@@ -108,7 +109,7 @@ fn a_node_that_has_lost_its_disk_begins_no_cluster_beside_its_own() {
     machines.0.iter().for_each(|node| written.check(node));
 }
 
-/// The others have copied nothing yet: it holds the only copy.
+/// Nothing is replicated yet, so it holds the only copy.
 #[test]
 fn a_node_that_dies_as_soon_as_another_has_joined_goes_on() {
     let mut machines = Machines::new(2);
@@ -126,7 +127,7 @@ fn a_node_that_dies_as_soon_as_another_has_joined_goes_on() {
     written.check(&machines.0[0]);
 }
 
-/// Such as one that an earlier release has founded, or that began on larger machines.
+/// For example, a cluster bootstrapped by an earlier release or on larger machines.
 #[test]
 fn who_joins_a_cluster_takes_over_among_how_many_groups_its_slots_are_shared() {
     let mut machines = Machines::new(3);

@@ -114,7 +114,8 @@ impl LargeGroup {
 }
 
 impl User {
-    /// Waits for these messages in order. False: the connection was closed, which tells a client to sync.
+    /// Waits for these messages in order. Returns `false` if the connection closed, which prompts a
+    /// client to sync.
     fn receive(&mut self, seqs: RangeInclusive<u32>) -> bool {
         let (uid, (client, node)) = (&self.uid, self.session.as_mut().unwrap());
         let mut next = *seqs.start();

@@ -1,4 +1,4 @@
-//! A majority is away, and an old copy of a disk is put back.
+//! Quorum loss, wiped disks and outdated disk copies.
 
 use std::fs;
 
@@ -31,7 +31,7 @@ fn without_a_majority_the_node_and_its_operator_know_who_is_missing() {
 
 #[test]
 fn two_machines_serve_on_when_one_comes_back_empty() {
-    // At once its founders have yet to write the cluster down.
+    // With no writes, the wipe comes before the initial metadata is committed.
     for count in [0, 48] {
         let mut machines = Machines::start(2);
         let mut written = Written::default();
@@ -53,7 +53,7 @@ fn a_copy_of_when_a_node_was_alone_founds_no_second_world() {
     machines.0[0].wait_ready();
     let mut written = Written::default();
     written.write(&machines.0[0], 48);
-    // What it notes of being alone is there when it has stopped and begun once more.
+    // A restart ensures that the single-node marker is on disk.
     machines.0[0].terminate();
     machines.0[0].restart();
     machines.0[0].terminate();
@@ -85,9 +85,9 @@ fn an_old_copy_of_a_disk_neither_votes_nor_loses_what_was_acknowledged() {
     machines.0[2].signal(Signal::SIGSTOP);
     copy(&machines.0[2].data(), &backup);
     machines.0[2].signal(Signal::SIGCONT);
-    // The second sees that the third has gone on.
+    // Node 2 observes node 3's newer disk position.
     written.write(&machines.0[2], 48);
-    // The second hears nothing of what comes now.
+    // Node 2 misses the following writes.
     machines.0[1].signal(Signal::SIGSTOP);
     written.write(&machines.0[0], 96);
     machines.0[0].kill();
@@ -99,7 +99,7 @@ fn an_old_copy_of_a_disk_neither_votes_nor_loses_what_was_acknowledged() {
     crate::support::eventually("a word about the old disk", || {
         machines.0[2].log().contains("has gone back").then_some(())
     });
-    // The first has all that was acknowledged, and the second takes it from there.
+    // Node 1 has every acknowledged write, and node 2 catches up from it.
     machines.0[0].launch();
     machines.wait_all();
     written.check(&machines.0[1]);

@@ -1,4 +1,4 @@
-//! Machines with a node each, configured as the deployment guide does it.
+//! A cluster of real nodes, configured as in the deployment guide.
 
 use std::process::{Command, Output};
 
@@ -10,14 +10,14 @@ use crate::support::http;
 use crate::support::node::Node;
 use crate::support::{SPREAD_MAX, eventually, eventually_within};
 
-/// Groups that messages are written to: they lie in many slots.
+/// The number of group channels written to; enough to cover many slots.
 const GROUPS: usize = 24;
 
-/// Machines by their place, from 0; the node at place 0 has the id 1.
+/// Nodes by zero-based index; index 0 has node ID 1.
 pub struct Machines(pub Vec<Node>);
 
 impl Machines {
-    /// So many that have never run.
+    /// Prepares `count` nodes without starting them.
     pub fn new(count: usize) -> Self {
         let mut machines = Self((0..count).map(|_| Node::prepare(&[])).collect());
         for place in 0..count {
@@ -27,7 +27,7 @@ impl Machines {
         machines
     }
 
-    /// A cluster of so many that serves.
+    /// Starts a cluster of `count` nodes and waits until it serves.
     pub fn start(count: usize) -> Self {
         let mut machines = Self::new(count);
         machines.list(&(0..count).collect::<Vec<_>>());
@@ -40,7 +40,7 @@ impl Machines {
         format!("{}@{}", place + 1, self.0[place].cluster())
     }
 
-    /// Gives all nodes the same list, as the guide does.
+    /// Sets the same `cluster.initNodes` on all nodes.
     pub fn list(&mut self, places: &[usize]) {
         let list: Vec<String> = places.iter().map(|place| self.member(*place)).collect();
         for node in &mut self.0 {
@@ -63,7 +63,7 @@ impl Machines {
         }
     }
 
-    /// SIGKILL for all that run.
+    /// Sends SIGKILL to all running nodes.
     pub fn kill_all(&mut self) {
         for node in &mut self.0 {
             if node.is_alive() {
@@ -72,7 +72,7 @@ impl Machines {
         }
     }
 
-    /// Waits until `/readyz` of a node says what it waits for.
+    /// Waits until a node's `/readyz` contains a string, and returns the body.
     pub fn await_word(&self, place: usize, word: &str) -> String {
         eventually(&format!("{word:?} in /readyz of node {}", place + 1), || {
             let reply = http::request(&self.0[place].api_address(), "GET", "/readyz", b"").ok()?;
@@ -80,7 +80,7 @@ impl Machines {
         })
     }
 
-    /// Waits until each node has a leader for so many Raft groups, with that of the cluster itself.
+    /// Waits until each node knows a leader for `count` Raft groups, including the metadata group.
     pub fn await_groups(&self, count: usize) {
         let word = format!("{count} of {count} groups have a leader");
         for place in 0..self.0.len() {
@@ -88,12 +88,12 @@ impl Machines {
         }
     }
 
-    /// The document of the cluster, as a node sees it.
+    /// A node's `/cluster/info`.
     pub fn info(&self, place: usize) -> Value {
         self.0[place].api().get("/cluster/info")
     }
 
-    /// Waits until each slot has so many copies and a leader, and nothing moves.
+    /// Waits until each slot has `count` replicas, a leader and no learners.
     pub fn await_copies(&self, place: usize, count: usize) {
         eventually_within(SPREAD_MAX, &format!("{count} copies of each slot"), || {
             let info = self.0[place].api().look("/cluster/info").ok()?;
@@ -107,7 +107,7 @@ impl Machines {
         });
     }
 
-    /// Runs `jindou` as an operator does on the machine of a node.
+    /// Runs the `jindou` CLI against a node.
     pub fn operate(&self, place: usize, args: &[&str]) -> Output {
         let url = format!("http://{}", self.0[place].api_address());
         let mut command = Command::new(crate::support::program());
@@ -118,13 +118,13 @@ impl Machines {
 /// Messages that were acknowledged.
 #[derive(Default)]
 pub struct Written {
-    /// What the names of its groups begin with.
+    /// The prefix of its channel IDs.
     name: &'static str,
     messages: Vec<(usize, Vec<u8>)>,
 }
 
 impl Written {
-    /// Nothing yet, in groups of its own.
+    /// Creates an empty set that uses its own channels.
     pub fn of(name: &'static str) -> Self {
         Self { name, messages: Vec::new() }
     }
@@ -133,12 +133,12 @@ impl Written {
         format!("{}g{number}", self.name)
     }
 
-    /// How many there are.
+    /// The number of messages.
     pub fn count(&self) -> usize {
         self.messages.len()
     }
 
-    /// Writes more of them through a node, which may refuse each for as long as a slot has no leader.
+    /// Writes messages through a node, retrying while a group has no leader.
     pub fn write(&mut self, node: &Node, count: usize) {
         let api = node.api();
         self.write_by(count, |path, body| {
@@ -146,7 +146,7 @@ impl Written {
         });
     }
 
-    /// Writes more of them through a node, which must refuse none.
+    /// Writes messages through a node, which must accept each on the first attempt.
     pub fn write_at_once(&mut self, node: &Node, count: usize) {
         let api = node.api();
         self.write_by(count, |path, body| {
@@ -178,7 +178,7 @@ impl Written {
         }
     }
 
-    /// Holds all of them against what a node shows.
+    /// Checks that a node's history holds exactly these messages.
     #[track_caller]
     pub fn check(&self, node: &Node) {
         let api = node.api();

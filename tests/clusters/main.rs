@@ -1,5 +1,5 @@
-//! What operators do to clusters of real nodes: found, grow, move, restore and lose them. Faults under load are in
-//! `tests/faults`.
+//! Operational tests on clusters of real nodes: bootstrap, scale-out, address changes, restores and
+//! node loss. Fault injection under load is in `tests/faults`.
 
 #![expect(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! Nodes come back at other addresses.
+//! Nodes restart at new addresses.
 
 use crate::machines::{Machines, Written};
 use crate::support::{copy, eventually, node::Node};

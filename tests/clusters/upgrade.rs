@@ -1,7 +1,8 @@
-//! Three nodes get today's build, one after the other, while people write to small groups and to a large one.
+//! A rolling upgrade of three nodes to the current build, under writes to small group channels and
+//! a large one.
 //!
-//! They begin with today's build too, or with that of an earlier commit, or with a program that
-//! somebody has: `JINDOU_FROM=6365441`, `JINDOU_FROM=/usr/bin/jindou`.
+//! The nodes start on the current build by default. `JINDOU_FROM` selects an earlier commit or a
+//! binary: `JINDOU_FROM=6365441`, `JINDOU_FROM=/usr/bin/jindou`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -12,10 +13,10 @@ use crate::large_group::LargeGroup;
 use crate::machines::{Machines, Written};
 use crate::support::program;
 
-/// Groups that a writer fills, each through its own node.
+/// The channel prefix of each writer. Each uses a different node.
 const WRITERS: [&str; 2] = ["a", "b"];
 
-/// The server as it was at a commit, built where cargo keeps what it builds.
+/// Builds the server at a commit, under cargo's target directory.
 fn build(commit: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("source-{commit}"));

@@ -1,9 +1,10 @@
-//! Every scenario, for as long as one likes.
+//! Runs all scenarios for a given time.
 //!
-//! `JINDOU_FAULTS_SECONDS=3600 cargo test --release --test faults campaign -- --nocapture` plays every
-//! scenario in turn, with other dice each time, for an hour; `JINDOU_SCENARIO` and `JINDOU_SEED` choose
-//! one and its dice. `JINDOU_FAULTS_RATE` sets the sends a second. With `JINDOU_KEEP` the history and the
-//! nodes' logs of a run that holds are kept too. Without a time or a scenario nothing is played.
+//! `JINDOU_FAULTS_SECONDS=3600 cargo test --release --test faults campaign -- --nocapture` cycles
+//! through the scenarios for an hour, with a new seed for each run. `JINDOU_SCENARIO` and
+//! `JINDOU_SEED` select a scenario and its seed. `JINDOU_FAULTS_RATE` sets the sends per second.
+//! `JINDOU_KEEP` keeps the history and node logs of passing runs too. Without a duration or a
+//! scenario, nothing runs.
 
 use std::panic;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use crate::play::play;
 use crate::scenarios::{ALL, named};
 use crate::support::{Dice, variable};
 
-/// How long a scenario is played in a campaign.
+/// How long each scenario runs in a campaign.
 const TURN: Duration = Duration::from_secs(60);
 
 #[test]
@@ -29,7 +30,7 @@ fn plays_on() {
         let first = variable("JINDOU_SEED").filter(|_| turns == 0);
         let seed = first.unwrap_or_else(|| dice.between(0, 1_000_000_000));
         let turn = if time.is_some() { TURN } else { Duration::ZERO };
-        // A run that cannot go on says why by itself; the others go on.
+        // A run that panics prints its own reason; the campaign continues.
         let played = panic::catch_unwind(|| play(scenario, seed, turn));
         let played = played.unwrap_or_else(|_| Err(format!("{}: it broke off", scenario.name)));
         if let Err(text) = played {

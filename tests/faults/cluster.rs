@@ -1,5 +1,5 @@
-//! Some nodes that make a cluster, configured as the deployment guide does it, and what can be done
-//! to them.
+//! A cluster of real nodes, configured as in the deployment guide, and the faults that can be
+//! injected into it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,31 +15,32 @@ use crate::support::node::{Door, Node};
 use crate::support::volume::Volume;
 use crate::support::{SPREAD_MAX, eventually, eventually_within, shim};
 
-/// How long a node may take until it serves.
+/// Timeout for a node to start serving.
 const START_MAX: Duration = Duration::from_secs(60);
 
-/// Tells the library `faulty` what to do, in a node's folder.
+/// The control file of the `faulty` shim, in a node's directory.
 pub const FAULT: &str = "fault";
 
-/// The doors of all nodes; a cluster that grows gets more.
+/// The endpoints of all nodes; extended when a node joins.
 pub type Doors = Arc<RwLock<Vec<Door>>>;
 
-/// A cluster. Nodes are named by their place, from 0.
+/// A cluster whose nodes are addressed by zero-based index.
 pub struct Cluster<'n> {
     network: &'n Network,
-    /// By place, if the nodes have file systems of their own. Unmounted before their folders are removed.
+    /// Per-node file systems, if any. Unmounted before the node directories are removed.
     pub volumes: Vec<Volume>,
     nodes: Vec<Node>,
     doors: Doors,
 }
 
 impl<'n> Cluster<'n> {
-    /// So many nodes that begin together and serve.
+    /// Bootstraps `count` nodes and waits until they serve.
     pub fn start(network: &'n Network, count: usize, environment: &[(&str, &str)]) -> Self {
         Self::start_on(network, count, environment, None).unwrap()
     }
 
-    /// The same, optionally with a file system of this size for each node; `None` if mounting is not permitted.
+    /// Like [`Self::start`], optionally with a file system of this size for each node; `None` if
+    /// mounting is not permitted.
     pub fn start_on(
         network: &'n Network,
         count: usize,
@@ -70,7 +71,7 @@ impl<'n> Cluster<'n> {
         Some(cluster)
     }
 
-    /// Adds a node that has not been started; its place.
+    /// Adds a node without starting it, and returns its index.
     fn prepare(&mut self, environment: &[(&str, &str)]) -> usize {
         let place = self.nodes.len();
         let id = self.id(place).to_string();
@@ -110,17 +111,17 @@ impl<'n> Cluster<'n> {
         format!("{}@{}", self.id(place), self.nodes[place].cluster())
     }
 
-    /// Where clients reach the nodes.
+    /// The nodes' client endpoints.
     pub fn doors(&self) -> Doors {
         Arc::clone(&self.doors)
     }
 
-    /// Processes of the nodes that run.
+    /// The process IDs of the running nodes.
     pub fn pids(&self) -> Vec<u32> {
         self.nodes.iter().map(Node::pid).collect()
     }
 
-    /// Waits until a node says that it serves.
+    /// Waits until a node reports healthy.
     pub fn await_serving(&mut self, place: usize) {
         let (start, id) = (Instant::now(), self.id(place));
         let node = &mut self.nodes[place];
@@ -136,7 +137,7 @@ impl<'n> Cluster<'n> {
         self.nodes[place].kill();
     }
 
-    /// Starts it again; it may take its time to serve.
+    /// Starts a node without waiting until it serves.
     pub fn launch(&mut self, place: usize) {
         self.nodes[place].launch();
     }
@@ -146,12 +147,12 @@ impl<'n> Cluster<'n> {
         self.nodes[place].wipe();
     }
 
-    /// What the disk answers from now on to some calls; see `tests/node/shim/faulty.c`.
+    /// Injects or clears a disk error; see `tests/node/shim/faulty.c`.
     pub fn set_disk(&self, place: usize, error: Option<&str>) {
         shim::set_fault(&self.nodes[place].folder().join(FAULT), error);
     }
 
-    /// Flips a bit in the middle of what the log's journal holds.
+    /// Flips a bit in the middle of the log's journal.
     pub fn damage_log(&self, place: usize) {
         let journal = self.nodes[place].log_journal();
         let mut bytes = fs::read(&journal).unwrap();
@@ -181,7 +182,7 @@ impl<'n> Cluster<'n> {
         assert!(status.success(), "repairing node {}: {status}", self.id(place));
     }
 
-    /// Waits until a node has ended by itself, not well, and looks whether it said why.
+    /// Waits until a node exits with an error, and checks that it logged the reason.
     pub fn await_fault(&mut self, place: usize, why: &str) {
         let (id, node) = (self.id(place), &mut self.nodes[place]);
         let status = node.ended();
@@ -199,7 +200,7 @@ impl<'n> Cluster<'n> {
         self.nodes[place].signal(Signal::SIGCONT);
     }
 
-    /// SIGTERM, and waits for the end, which must be a good one.
+    /// Sends SIGTERM and waits for a clean exit.
     pub fn stop(&mut self, place: usize) -> Duration {
         let id = self.id(place);
         let (status, took) = self.nodes[place].terminate();
@@ -218,13 +219,13 @@ impl<'n> Cluster<'n> {
         place
     }
 
-    /// Changes what happens to packets from one node to another.
+    /// Sets the impairment of packets from one node to another.
     pub fn set_wire(&self, from: usize, to: usize, wire: Wire) {
         let host = |place: usize| Host::try_from(place + 1).unwrap();
         self.network.wire().unwrap().set(host(from), host(to), wire);
     }
 
-    /// Cuts a node off from all others, or joins it to them again.
+    /// Partitions a node from all other nodes, or reconnects it.
     pub fn set_isolated(&self, place: usize, cut: bool) {
         let wire = Wire { cut, ..Wire::default() };
         for other in (0..self.count()).filter(|other| *other != place) {
@@ -233,14 +234,14 @@ impl<'n> Cluster<'n> {
         }
     }
 
-    /// Takes a node off the wire, for clients too, or puts it back.
+    /// Disconnects a node from both peers and clients, or reconnects it.
     pub fn set_unplugged(&self, place: usize, cut: bool) {
         let host = |place: usize| Host::try_from(place + 1).unwrap();
         let others: Vec<_> = (0..self.count()).filter(|other| *other != place).map(host).collect();
         self.network.set_unplugged(host(place), &others, cut);
     }
 
-    /// All packets arrive again.
+    /// Removes all network faults.
     pub fn heal(&self) {
         self.network.wire().unwrap().heal();
     }
@@ -261,7 +262,7 @@ impl<'n> Cluster<'n> {
                 nodes.entry(leader).or_default().1 += 1;
             }
         }
-        // Several slot numbers share a Raft group, and only whole groups move.
+        // Several slots share a Raft group, and only whole groups move.
         let ready = api.look("/readyz")?;
         let groups = ready["checks"][0]["detail"]
             .as_str()
@@ -273,8 +274,8 @@ impl<'n> Cluster<'n> {
             .collect())
     }
 
-    /// Waits until slots are as even as they will be: nothing changed for a while and every node has
-    /// its share, or too long has passed.
+    /// Waits until replicas and leaders are balanced or the timeout expires, and returns the
+    /// distribution.
     pub fn await_spread(&self) -> BTreeMap<u16, (u32, u32)> {
         let start = Instant::now();
         // An emptied replica is still listed until it has been replaced.
@@ -304,7 +305,7 @@ impl<'n> Cluster<'n> {
         }
     }
 
-    /// Leaves data and logs behind; where they are.
+    /// Keeps the data and logs after the test, and returns their paths.
     pub fn keep(&mut self) -> Vec<String> {
         self.nodes.iter_mut().map(|node| node.keep().display().to_string()).collect()
     }

@@ -1,7 +1,8 @@
-//! Figures of a cluster of three on loopback, for docs/benchmarks.md:
-//! `JINDOU_FIGURES=3 cargo test --release --test faults figures -- --nocapture` gives the medians of three
-//! rounds, each on fresh nodes. `JINDOU_FIGURES_NODES` sets another number of nodes. Without
-//! `JINDOU_FIGURES` nothing is measured.
+//! Benchmarks of a three-node cluster on loopback, for docs/benchmarks.md.
+//!
+//! `JINDOU_FIGURES=3 cargo test --release --test faults benchmarks -- --nocapture` reports the
+//! medians of three rounds, each on fresh nodes. `JINDOU_FIGURES_NODES` sets the node count.
+//! Without `JINDOU_FIGURES`, nothing runs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,10 +22,10 @@ use jindou_history::{Gaps, History, Kind, Outcome, check, gaps, summary};
 
 /// Channels of the idle cluster.
 const STORED: usize = 100_000;
-/// How long an idle cluster is looked at, after as long a rest.
+/// How long an idle cluster is measured, after settling for the same time.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// Every figure's values, a round each, with the name of its row.
+/// Each metric's name and its value in every round.
 #[derive(Default)]
 struct Table(Vec<(String, Vec<f64>)>);
 
@@ -80,7 +81,7 @@ fn of_a_cluster() {
     table.print();
 }
 
-/// Runs the load generator against a cluster; its report.
+/// Runs the load generator against a cluster and returns its report.
 fn bench(cluster: &Cluster<'_>, words: &str) -> Value {
     let report = tempfile::NamedTempFile::new().unwrap();
     let doors = cluster.doors().read().unwrap().clone();
@@ -101,7 +102,7 @@ fn bench(cluster: &Cluster<'_>, words: &str) -> Value {
     serde_json::from_slice(&fs::read(report.path()).unwrap()).unwrap_or_default()
 }
 
-/// Sends in every shape, and connects.
+/// Measures several send workloads and the connection rate.
 fn load(table: &mut Table, nodes: usize) {
     let rows = [
         ("one in flight", "send -n 1 -k 1 --prefix one --warmup 2s --duration 8s"),
@@ -134,8 +135,9 @@ fn load(table: &mut Table, nodes: usize) {
     table.add("connects/s", report["connect"]["per_s"].as_f64().unwrap_or(f64::NAN));
 }
 
-/// One node dies, stops, stands still or is cut off, under 100 sends a second over 50 channels, and serves again.
-/// Where connections stay open, the clients are at the other nodes: how soon an app leaves a silent one is its own matter.
+/// Kills, stops, pauses or partitions one node under 100 sends/s over 50 channels, then restores
+/// it. For faults that leave connections open, clients use the other nodes, because detecting an
+/// unresponsive node is up to the app.
 fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, round: u64) {
     let seed = variable("JINDOU_SEED").unwrap_or_default() + round;
     let mut dice = Dice::seeded(seed);
@@ -161,7 +163,7 @@ fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, roun
         _ => cluster.kill(victim),
     }
     if kind != Kind::Stop {
-        // The cluster does without it, for longer than its failover takes.
+        // Keep the node down for longer than a failover takes.
         thread::sleep(Duration::from_secs(10));
     }
     let start = Instant::now();
@@ -191,7 +193,7 @@ fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, roun
     }
 }
 
-/// Shares of the messages that failed at least once, and at least twice, within the fault.
+/// The percentages of messages that failed at least once, and at least twice, during the fault.
 fn failed(history: &History) -> (f64, f64) {
     let fault = &history.faults[0];
     let mut messages: BTreeMap<(&str, &str), (u64, u64)> = BTreeMap::new();
@@ -210,7 +212,7 @@ fn failed(history: &History) -> (f64, f64) {
     (share(1), share(2))
 }
 
-/// Nobody is there, and many channels are stored.
+/// Measures a cluster with many stored channels and no clients.
 fn idle(table: &mut Table, nodes: usize) {
     let cluster = Cluster::start(&Network::Loopback, nodes, &[]);
     let doors = cluster.doors().read().unwrap().clone();

@@ -1,4 +1,4 @@
-//! Clusters of real nodes under faults; what clients saw is held against G1 to G14. See
+//! Fault injection on clusters of real nodes. Client histories are checked against G1 to G14. See
 //! `tests/README.md`.
 
 #![expect(

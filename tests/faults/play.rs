@@ -1,4 +1,5 @@
-//! Plays a scenario: a fresh cluster, clients, faults until the time is over, and the verdict.
+//! Runs a scenario: starts a cluster and clients, injects faults for the given time, and checks the
+//! history.
 
 use std::fs;
 use std::path::PathBuf;
@@ -19,7 +20,7 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[("WK_CONNIDLETIME", "15s")];
 /// Acknowledged messages before the first fault.
 pub const WARM: usize = 100;
 
-/// A scenario under way.
+/// A running scenario.
 pub struct Run<'a, 'n> {
     pub cluster: &'a mut Cluster<'n>,
     pub world: Arc<World>,
@@ -27,23 +28,23 @@ pub struct Run<'a, 'n> {
 }
 
 impl Run<'_, '_> {
-    /// A fault begins; its place.
+    /// Records the start of a fault and returns its index.
     pub fn fault(&mut self, kind: Kind, places: &[usize], quorum: bool) -> usize {
         let nodes = places.iter().map(|place| self.cluster.id(*place)).collect();
         self.world.fault(kind, nodes, quorum)
     }
 
-    /// Lets time pass: so many milliseconds.
+    /// Sleeps for a random time between `low` and `high` milliseconds.
     pub fn wait(&mut self, low: u64, high: u64) {
         thread::sleep(Duration::from_millis(self.dice.between(low, high)));
     }
 
-    /// Lets the cluster do its work between two faults.
+    /// Lets the cluster run undisturbed between faults.
     pub fn calm(&mut self) {
         self.wait(2500, 5000);
     }
 
-    /// Leaves a node away for longer than a failover may take: if there is none, that shows.
+    /// Waits for longer than the failover limit, so that a missing failover is detected.
     pub fn do_without(&mut self) {
         let failover = limits().failover.as_millis() as u64;
         self.wait(failover, failover + 4000);
@@ -62,7 +63,7 @@ impl Run<'_, '_> {
     }
 }
 
-/// What is kept of a run that fails; at its end the clients go home.
+/// Saves the history of a failed run. Dropping it stops the clients.
 pub struct Keep<'a> {
     world: &'a World,
     file: PathBuf,
@@ -78,7 +79,7 @@ impl<'a> Keep<'a> {
         Self { world, file, name: name.to_owned(), seed }
     }
 
-    /// Writes the history down; where, and how to see it all again.
+    /// Saves the history. Returns its path and the commands to recheck and rerun it.
     pub fn save(&self) -> String {
         let Self { world, file, name, seed } = self;
         let file = match save(&world.history(), file) {
@@ -102,14 +103,14 @@ impl Drop for Keep<'_> {
     }
 }
 
-/// Held by a scenario under way. Debug nodes have time enough for two at once; release nodes are held to limits that need the
-/// machine.
+/// Limits concurrent scenarios. Debug builds have lenient limits and run two; release builds need
+/// the whole machine.
 struct Seat;
 
 impl Seat {
     const COUNT: usize = if cfg!(debug_assertions) { 2 } else { 1 };
 
-    /// Waits until one is free.
+    /// Waits for a free permit.
     fn take() -> Self {
         let taken = TAKEN.lock().unwrap();
         *LEFT.wait_while(taken, |taken| *taken == Self::COUNT).unwrap() += 1;
@@ -125,11 +126,11 @@ impl Drop for Seat {
 }
 
 static TAKEN: Mutex<usize> = Mutex::new(0);
-/// Told when a seat is free again.
+/// Notified when a permit is released.
 static LEFT: Condvar = Condvar::new();
 
-/// Rounds of a scenario for so long, at least one. An error tells what was broken, and how to see it
-/// again.
+/// Repeats a scenario for `time`, at least once. An error lists the violations and how to reproduce
+/// them.
 pub fn play(scenario: &Scenario, seed: u64, time: Duration) -> Result<(), String> {
     let _seat = Seat::take();
     with_network(|network| {
@@ -143,7 +144,7 @@ pub fn play(scenario: &Scenario, seed: u64, time: Duration) -> Result<(), String
         let library = scenario.disk.then(|| shim::library("faulty"));
         if let Some(library) = &library {
             environment.push(("LD_PRELOAD", library.to_str().unwrap()));
-            // Nodes run in their folders.
+            // The path is relative to each node's working directory.
             environment.push(("JINDOU_SHIM_FAULT", FAULT));
         }
         let Some(mut cluster) =

@@ -1,11 +1,11 @@
-//! A kept history is checked again.
+//! Rechecks a saved history.
 
 use std::path::Path;
 
 use crate::workload::limits;
 use jindou_history::{check_within, gaps, load, summary};
 
-/// Checks a kept history again: `JINDOU_HISTORY=FILE`.
+/// Checks the history in `JINDOU_HISTORY=FILE`.
 #[test]
 fn a_kept_history() {
     let Some(file) = std::env::var_os("JINDOU_HISTORY") else {

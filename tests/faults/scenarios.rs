@@ -1,5 +1,4 @@
-//! What is done to a cluster. Each scenario is one round of it; a run repeats it until its time is
-//! over.
+//! Fault scenarios. Each defines one round, which a run repeats until its time is up.
 
 use std::time::Duration;
 
@@ -9,16 +8,16 @@ use crate::volumes;
 use crate::workload::DEAD;
 use jindou_history::Kind;
 
-/// One kind of trouble.
+/// A fault scenario.
 pub struct Scenario {
     pub name: &'static str,
-    /// Nodes to begin with.
+    /// The initial node count.
     pub nodes: usize,
-    /// Whether packets are touched, which takes a network of one's own.
+    /// Whether it injects network faults, which requires namespaces.
     pub wire: bool,
-    /// Whether disks report errors, which takes a library that is preloaded into the nodes.
+    /// Whether it injects disk errors, which requires a preloaded shim.
     pub disk: bool,
-    /// Each node gets a file system of this size, which takes root.
+    /// Each node gets a file system of this size, which requires root.
     pub volume_size: Option<u64>,
     /// Whether one run can hold several rounds.
     pub repeats: bool,
@@ -85,7 +84,7 @@ pub fn named(name: &str) -> &'static Scenario {
     found.unwrap_or_else(|| panic!("no scenario {name}"))
 }
 
-/// Nothing happens: what breaks here is no fault's fault.
+/// The baseline, without faults.
 fn quiet(run: &mut Run<'_, '_>) {
     run.calm();
 }
@@ -102,7 +101,7 @@ fn kill_each(run: &mut Run<'_, '_>) {
     }
 }
 
-/// The cluster comes back by itself, whatever the order.
+/// The cluster recovers automatically, in any restart order.
 fn kill_all(run: &mut Run<'_, '_>) {
     let all = run.nodes_in_some_order();
     kill(run, &all, false);
@@ -128,13 +127,13 @@ fn kill(run: &mut Run<'_, '_>, victims: &[usize], quorum: bool) {
     run.world.healed(fault);
 }
 
-/// A host is gone from one moment to the next, and no connection to it ever ends.
+/// A host disappears without closing its connections.
 fn vanish(run: &mut Run<'_, '_>) {
     let victim = run.some_node();
     let fault = run.fault(Kind::Vanish, &[victim], true);
     run.cluster.set_unplugged(victim, true);
     run.cluster.kill(victim);
-    // Its clients find out by themselves.
+    // Wait until its clients time out.
     let dead = DEAD.as_millis() as u64;
     run.wait(dead + 1000, dead + 6000);
     run.cluster.set_unplugged(victim, false);
@@ -143,12 +142,12 @@ fn vanish(run: &mut Run<'_, '_>) {
     run.world.healed(fault);
 }
 
-/// A node stands still, with all its connections open, and goes on as if nothing had been.
+/// A node freezes with its connections open, then resumes.
 fn pause(run: &mut Run<'_, '_>) {
     let victim = run.some_node();
     let fault = run.fault(Kind::Pause, &[victim], true);
     run.cluster.pause(victim);
-    // Mostly its clients have gone elsewhere by then.
+    // Usually long enough for its clients to fail over.
     let dead = DEAD.as_millis() as u64;
     run.wait(dead - 1000, dead + 6000);
     run.cluster.resume(victim);
@@ -164,7 +163,7 @@ fn cut_minority(run: &mut Run<'_, '_>) {
     run.world.healed(fault);
 }
 
-/// No node sees another: nobody may acknowledge anything.
+/// Partitions every node from all others, so no write may be acknowledged.
 fn cut_majority(run: &mut Run<'_, '_>) {
     let all = run.nodes_in_some_order();
     let fault = run.fault(Kind::Cut, &all, false);
@@ -176,7 +175,7 @@ fn cut_majority(run: &mut Run<'_, '_>) {
     run.world.healed(fault);
 }
 
-/// A node hears the others and is not heard, or the other way round.
+/// An asymmetric partition: a node can receive but not send, or the reverse.
 fn cut_one_way(run: &mut Run<'_, '_>) {
     let victim = run.some_node();
     let deaf = run.dice.between(0, 2) == 0;
@@ -223,7 +222,8 @@ fn slow(run: &mut Run<'_, '_>) {
     run.world.healed(fault);
 }
 
-/// A node loses its disk and comes back empty; then the cluster has to do with it and one other.
+/// A node loses its disk and rejoins empty. Then another is killed, so that the quorum depends on
+/// it.
 fn wipe(run: &mut Run<'_, '_>) {
     let order = run.nodes_in_some_order();
     let victim = order[0];
@@ -248,7 +248,7 @@ fn full_disk(run: &mut Run<'_, '_>) {
     sicken(run, "write 28 /data/");
 }
 
-/// The disk of a node reports errors: the node ends by itself, and starts again on a disk that is well.
+/// Injects a disk error. The node exits, then restarts on a healthy disk.
 fn sicken(run: &mut Run<'_, '_>, error: &str) {
     let victim = run.some_node();
     let fault = run.fault(Kind::Kill, &[victim], run.cluster.count() > 1);
@@ -261,8 +261,8 @@ fn sicken(run: &mut Run<'_, '_>, error: &str) {
     run.world.healed(fault);
 }
 
-/// A node finds its log damaged and does not start; the others go on, and take it in anew when its
-/// directory is gone.
+/// A node detects log corruption and fails to start. The others keep serving, and readmit it once
+/// it is wiped.
 fn damaged_log(run: &mut Run<'_, '_>) {
     let victim = run.some_node();
     let fault = run.fault(Kind::Wipe, &[victim], true);
@@ -279,8 +279,8 @@ fn damaged_log(run: &mut Run<'_, '_>) {
     run.world.spread(spread);
 }
 
-/// A node's log loses its tail, by truncation or zeroing. It refuses to start, is repaired, and the cluster then has to
-/// do with it and one other.
+/// A node's log loses its tail, by truncation or zeroing. It fails to start and is repaired. Then
+/// another node is killed, so that the quorum depends on it.
 fn truncated_log(run: &mut Run<'_, '_>) {
     let order = run.nodes_in_some_order();
     let victim = order[0];
@@ -299,7 +299,7 @@ fn truncated_log(run: &mut Run<'_, '_>) {
     kill(run, &order[1..2], true);
 }
 
-/// An fsync of a journal hangs, fails once, and has lost what it was to write.
+/// A journal fsync hangs, fails once and loses its data.
 fn late_fsync(run: &mut Run<'_, '_>) {
     let database = if run.dice.between(0, 2) == 0 { "log" } else { "state" };
     sicken(run, &format!("late 5 /data/{database}/ *"));
@@ -336,7 +336,7 @@ fn join(run: &mut Run<'_, '_>) {
     grow_by_one(run);
 }
 
-/// One node becomes three, and can then do without the one that was first.
+/// One node grows to three, and the cluster then survives losing the first.
 fn grow(run: &mut Run<'_, '_>) {
     grow_by_one(run);
     run.calm();

@@ -1,4 +1,4 @@
-//! The selection that is played each time the tests run: one round each.
+//! The scenarios that run by default, one round each.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use crate::play::play;
 use crate::scenarios::named;
 use crate::support::seed;
 
-/// One round.
+/// Runs one round.
 fn short(name: &'static str) {
     if let Err(text) = play(named(name), seed(), Duration::ZERO) {
         panic!("{text}");

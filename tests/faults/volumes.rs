@@ -50,7 +50,7 @@ fn await_sends(run: &Run<'_, '_>, place: usize, status: u16) {
     });
 }
 
-/// The node reports the stall, the others serve everything, and it rejoins by itself.
+/// The node reports the stall, the others serve everything, and it rejoins automatically.
 pub fn hung_disk(run: &mut Run<'_, '_>) {
     let order = run.nodes_in_some_order();
     let fault = run.fault(Kind::Cut, &order[..1], true);

@@ -1,4 +1,5 @@
-//! What a back end and an operator see of a throttled channel. Blocking fsync keeps the channel's window full.
+//! A throttled channel as seen through the API, metrics and the manager. Blocking fsync keeps the
+//! channel's window full.
 
 mod disk_space;
 

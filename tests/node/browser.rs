@@ -1,4 +1,4 @@
-//! The pages of browsers in a real one: see `tests/browser/README.md`.
+//! Tests the web UI in a real browser. See `tests/browser/README.md`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,16 +12,16 @@ use crate::support::node::Node;
 use crate::support::nodes::Nodes;
 use crate::support::{alone, copy};
 
-/// How long the chat may take; a lost connection is tried again after three seconds.
+/// Timeout of a browser script. The page reconnects after three seconds.
 const CHAT_MAX: Duration = Duration::from_secs(240);
-/// Steps that the program must report.
+/// Steps that `main.js` must report.
 const STEPS: usize = 11;
 
 /// Steps of `manager.js`.
 const MANAGER_STEPS: usize = 13;
 /// Steps of `plugins.js`.
 const PLUGIN_STEPS: usize = 6;
-/// The programs, and what they need.
+/// The scripts and their package files.
 const PROGRAMS: [&str; 7] = [
     "package.json",
     "package-lock.json",
@@ -32,7 +32,7 @@ const PROGRAMS: [&str; 7] = [
     "plugins.js",
 ];
 
-/// Says how to play a test again when it fails.
+/// Prints the replay command if the test fails.
 struct Replay(&'static str);
 
 impl Drop for Replay {
@@ -61,7 +61,7 @@ fn two_people_chat_through_the_demo_page() {
     converse(&mut node, &mut command, STEPS, CHAT_MAX);
 }
 
-/// Of three nodes one dies while somebody looks.
+/// One of three nodes is killed while the manager is open.
 #[test]
 fn operators_manage_a_cluster() {
     let _replay = Replay("operators");
@@ -109,7 +109,7 @@ fn operators_look_after_plugins() {
     converse(&mut nodes.node_to_change(0), &mut command, PLUGIN_STEPS, CHAT_MAX);
 }
 
-/// Pages are committed as they were built, so that building the node needs no Node.
+/// The built assets are committed, so that building the server does not require Node.js.
 #[test]
 fn the_committed_pages_are_what_their_sources_give() {
     let folder = repository("api/web");
@@ -123,7 +123,7 @@ fn the_committed_pages_are_what_their_sources_give() {
     done(Command::new("npm").args(["run", "--silent", "check"]).current_dir(target));
 }
 
-/// Chromium's program, which is installed where that is possible.
+/// The path of the Chromium binary, installing it if possible.
 fn chromium() -> PathBuf {
     let find = || {
         let folders = std::env::var_os("PATH").unwrap_or_default();

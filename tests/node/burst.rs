@@ -1,4 +1,4 @@
-//! More comes in one turn than the write-ahead log takes at once.
+//! Bursts within one turn that exceed a single write-ahead log write.
 
 use nix::sys::signal::Signal;
 
@@ -12,7 +12,7 @@ fn megabytes_that_come_at_once_are_acknowledged_and_so_is_what_follows() {
     let mut clients: Vec<_> = (0..200).map(connect).collect();
     let to = Channel::person("bob");
     for (number, size) in [("loads", 30), ("burst", 20_000), ("follows", 30)] {
-        // What is written meanwhile is read together.
+        // Everything sent while the node is stopped is read in one turn.
         node.signal(Signal::SIGSTOP);
         let send = |client: &Client| client.send(&to, number, &vec![b'x'; size]).unwrap();
         let sent: Vec<_> = clients.iter().map(send).collect();

@@ -1,4 +1,4 @@
-//! A node that one word has closed, and who counts as its machine's operator.
+//! `profile: closed` and authentication of local operators.
 
 use std::net::TcpStream;
 use std::thread;
@@ -14,7 +14,7 @@ use crate::support::node::Node;
 
 const AUTH_FAIL: u8 = 2;
 
-/// A call with one more header.
+/// Sends a request with one additional header.
 pub(crate) fn call(address: &str, request: &str, header: &str, body: &str) -> Reply {
     let text = format!(
         "{request} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{header}\r\nContent-Length: {}\r\n\r\n{body}",
@@ -23,7 +23,7 @@ pub(crate) fn call(address: &str, request: &str, header: &str, body: &str) -> Re
     http::exchange(PATIENCE, address, text.as_bytes()).unwrap()
 }
 
-/// The manager token as a node shows it.
+/// The generated manager token from the node's output.
 fn shown(node: &Node) -> Option<String> {
     let log = node.log();
     let mut words = log.split_once("drawn its manager token")?.1.split_whitespace();
@@ -59,7 +59,7 @@ fn one_word_closes_every_door() {
     for file in logs.map(|file| file.unwrap().path()) {
         assert!(!std::fs::read_to_string(&file).unwrap().contains(&token), "{}", file.display());
     }
-    // It is kept, and not shown again.
+    // The token is persisted and printed only once.
     assert!(node.terminate().0.success());
     node.restart();
     eventually("the token that was kept", || {
@@ -68,14 +68,14 @@ fn one_word_closes_every_door() {
     assert_eq!(node.log().matches(&token).count(), 1);
 }
 
-/// nginx, say, which names nobody unless it is told to: the kernel knows whose socket it is.
+/// A local proxy such as nginx may omit forwarding headers, so the node checks the socket's owner.
 #[test]
 fn another_user_of_the_machine_is_no_operator() {
     let node = Node::start();
     let (api, path) = (node.api_address(), "/cluster/nodes/1001/resume");
     assert_ne!(http::request(&api, "POST", path, b"{}").unwrap().status, 403);
     let other = Uid::from_raw(65534);
-    // The user of this thread alone.
+    // `setfsuid` affects only this thread.
     let status = thread::spawn(move || {
         setfsuid(other);
         if setfsuid(other) != other {

@@ -1,4 +1,4 @@
-//! The command line and the log: detached nodes and their end, log files, a log that nobody reads.
+//! The command line and logging: daemon mode, signals, systemd, log files and a blocked stdout.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
@@ -17,7 +17,7 @@ use crate::support::node::Node;
 use crate::support::socket::through_signals;
 use crate::support::{PATIENCE, eventually, http, program};
 
-/// A node that was started with `-d`, which is no child of the test.
+/// A node started with `-d`. It is not a child of the test process.
 struct Detached(Node);
 
 impl Detached {
@@ -49,7 +49,7 @@ fn log(node: &Node, name: &str) -> String {
     fs::read_to_string(node.data().join("logs").join(name)).unwrap()
 }
 
-/// Waits until the log has said so often that clients are accepted; `/health` may know it earlier.
+/// Waits until readiness has been logged `count` times. `/health` may succeed earlier.
 fn wait_accepting(node: &Node, count: usize) {
     eventually("a line of focus.log", || {
         (log(node, "focus.log").matches("clients are accepted").count() == count).then_some(())
@@ -64,7 +64,7 @@ fn a_detached_node_serves_when_the_parent_comes_back_and_ends_by_stop() {
     for _ in 0..2 {
         let started = node.run(&["-d", "--mode", "release"]);
         assert!(started.status.success(), "{started:?}");
-        // Asked once: it must serve by now, however slowly it answers.
+        // No retry: the node must already be serving.
         node.0.api().get("/health");
         let pid = fs::read_to_string(node.pid_file()).unwrap();
         assert!(text(&started.stdout).contains(&pid), "{started:?} of {pid}");
@@ -103,7 +103,7 @@ fn a_pid_file_of_a_killed_node_hits_nobody() {
     fs::remove_file(node.pid_file()).unwrap();
 }
 
-/// The node is started by `env` with this option.
+/// Starts the node through `env` with this option.
 fn launch_by_env(node: &mut Node, option: &str) {
     let mut env = Command::new("env");
     env.arg(option).arg(program());
@@ -111,7 +111,7 @@ fn launch_by_env(node: &mut Node, option: &str) {
     node.wait_ready();
 }
 
-/// The first process of a container gets no signal that it does not catch.
+/// PID 1 of a container ignores signals for which it has no handler.
 #[test]
 fn signals_are_caught_before_anything_is_read() {
     let mut node = Node::prepare(&[]);
@@ -131,7 +131,7 @@ fn signals_are_caught_before_anything_is_read() {
     assert!(status.success(), "{status}");
 }
 
-/// `systemctl reload`, and what logrotate sends.
+/// `systemctl reload` and logrotate send SIGHUP.
 #[test]
 fn a_hangup_without_a_terminal_ends_nothing() {
     let mut node = Node::prepare(&[]);
@@ -140,7 +140,7 @@ fn a_hangup_without_a_terminal_ends_nothing() {
     node.launch_by(setsid);
     node.wait_ready();
     node.signal(Signal::SIGHUP);
-    // Signals are heeded in their order.
+    // Signals are handled in order.
     node.terminate();
     let log = log(&node, "focus.log");
     assert!(log.contains("nothing to read again") && log.contains("signal 15: draining"), "{log}");
@@ -169,12 +169,12 @@ fn an_ignored_hangup_stays_ignored() {
     let mut node = Node::prepare(&[]);
     launch_by_env(&mut node, "--ignore-signal=HUP");
     node.signal(Signal::SIGHUP);
-    // Signals are heeded in their order.
+    // Signals are handled in order.
     node.terminate();
     assert_eq!(log(&node, "focus.log").matches("draining").count(), 1);
 }
 
-/// `Type=notify`, and what `systemctl status` shows.
+/// `Type=notify` and the status line of `systemctl status`.
 #[test]
 fn systemd_is_told_how_the_node_stands() {
     let mut node = Node::prepare(&[]);
@@ -252,8 +252,8 @@ fn each_severity_has_its_file_of_json_lines() {
     assert!(node.log().contains("clients are accepted"));
 }
 
-/// A terminal that was stopped, a container's log driver that hangs: lines are dropped and counted,
-/// and the node serves on.
+/// If a stopped terminal or hung log driver blocks stdout, lines are dropped and counted while the
+/// node keeps serving.
 #[test]
 fn a_log_that_nobody_reads_holds_nobody_up() {
     const LINES: usize = 12_000;
@@ -287,7 +287,7 @@ fn the_steps_of_a_message_stand_in_trace_log_without_its_content() {
     let mut bob = Client::connect(&node, "bob", Transport::Tcp);
     let ack = ann.deliver(&Channel::person("bob"), "no-1", b"nobody's business");
     bob.receive();
-    // What a connection has sent before its PING is taken when the PONG comes.
+    // The PONG confirms that the earlier RECVACK was processed.
     bob.ping();
     node.terminate();
     let trace = log(&node, "trace.log");

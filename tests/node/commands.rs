@@ -1,4 +1,4 @@
-//! Commands that devices missed, fetched by a back end that names the device, from any of three nodes.
+//! Per-device sync of missed command messages through any of three nodes.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::support::client::{Client, Login, Transport};
 use crate::support::nodes::Nodes;
 use crate::support::{alone, eventually};
 
-/// What `device` of bob has not got, by payload; `None`: the one of bob himself.
+/// The payloads that bob's `device` has not received. `None` uses the user-level cursor.
 fn fetch(nodes: &Nodes, node: usize, device: Option<&str>) -> Vec<String> {
     let body = json!({"uid": "bob", "device_id": device.unwrap_or_default(), "limit": 100});
     let commands = nodes.node(node).api().post("/message/sync", &body);
@@ -46,7 +46,7 @@ fn each_device_gets_every_command_once_from_any_of_three_nodes() {
     let mut client = Client::login(&nodes.node(1), &login).unwrap();
     command(&nodes, 0, two);
     assert_eq!(client.receive().payload, b"two");
-    // Its RECVACK is on the way.
+    // The RECVACK may still be in flight.
     eventually("the phone has got it", || fetch(&nodes, 2, phone).is_empty().then_some(()));
 
     nodes.restart(0, Duration::ZERO);

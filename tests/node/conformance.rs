@@ -1,4 +1,4 @@
-//! Recorded v2.2.5 behaviour, played against the node by `tests/conformance/run.py`.
+//! Replays recorded v2.2.5 behaviour against the node with `tests/conformance/run.py`.
 
 use std::process::Command;
 
@@ -29,7 +29,7 @@ fn every_scenario_of_the_list_holds() {
     play(&[]);
 }
 
-/// Clients and requests are spread over the nodes; JINDOU_SEED spreads them otherwise.
+/// Clients and requests are spread over the nodes according to `JINDOU_SEED`.
 #[test]
 fn every_scenario_of_the_list_holds_on_three_nodes() {
     let seed = std::env::var("JINDOU_SEED").unwrap_or_else(|_| "1".to_owned());

@@ -1,5 +1,6 @@
-//! Everything at once that strangers and slow clients do to a server, beside people who chat: each of their messages arrives. In a
-//! release build it tells what they feel of it (`JINDOU_SECONDS`).
+//! Runs credential guessing, oversized bodies, silent connections and slow readers concurrently,
+//! and checks that normal users still receive every message. A release build gives meaningful
+//! latencies (`JINDOU_SECONDS`).
 
 use std::fs;
 use std::io::{Read, Write};
@@ -18,18 +19,19 @@ use crate::support::node::Node;
 use crate::support::socket::through_signals;
 use crate::support::{PATIENCE, alone, http, open_files, variable};
 
-/// Connections that say nothing, and as many clients that read a few bytes now and then.
+/// Numbers of silent connections and of slow readers.
 const SILENT: usize = 1000;
 const SLOW: usize = 1000;
-/// Pairs of people who chat.
+/// Pairs of normal users.
 const PAIRS: usize = 8;
-/// Ten times what a message may hold at most, and ten times the largest body of a call.
+/// Ten times the maximum payload and the maximum request body.
 const CONTENT_SIZE: usize = 10 << 20;
 const BODY_SIZE: usize = 320 << 20;
-/// Whoever is no good client gives way to those who are: they share the CPUs with them, on a server's machine they don't.
+/// Abusive clients run at low priority: unlike in production, they share CPUs with the node and its
+/// users.
 const NICENESS: i32 = 19;
 
-/// What the crowd has done.
+/// Counts of abusive operations.
 #[derive(Debug, Default)]
 struct Counts {
     guesses: AtomicU64,
@@ -37,7 +39,7 @@ struct Counts {
     slow_reads: AtomicU64,
 }
 
-/// A client that is logged in, as a socket that is read by hand.
+/// Returns the raw socket of a logged-in client.
 fn slow(node: &Node, uid: &str, token: &str) -> TcpStream {
     let mut socket = TcpStream::connect(node.tcp()).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -51,7 +53,7 @@ fn slow(node: &Node, uid: &str, token: &str) -> TcpStream {
     socket
 }
 
-/// One guess at each door; whoever is let in fails the test.
+/// Tries invalid credentials on every listener and asserts that each rejects them.
 fn guess(node: &Node, stranger: &str) {
     for (transport, token) in [(Transport::Tcp, "guess"), (Transport::Ws, stranger)] {
         let refusal = Client::login(node, &Login::new("ann0", transport).token(token)).err();
@@ -68,13 +70,13 @@ fn guess(node: &Node, stranger: &str) {
     }
     let mut link = TcpStream::connect(node.cluster()).unwrap();
     link.set_read_timeout(Some(PATIENCE)).unwrap();
-    // It may have closed by then.
+    // The node may already have closed the connection.
     let _ = link.write_all(&[7; 100]);
     let _ = link.shutdown(Shutdown::Write);
     let _ = link.read_to_end(&mut Vec::new());
 }
 
-/// What is far too large, at the API and on a client's port. Nobody has to read it to its end.
+/// Sends oversized input to the API and the client port. The node need not read all of it.
 fn push_bodies(node: &Node, token: &str) {
     let head = format!(
         "POST /message/send HTTP/1.1\r\nHost: x\r\ntoken: boss\r\nContent-Length: {BODY_SIZE}\r\n\r\n"
@@ -88,7 +90,7 @@ fn push_bodies(node: &Node, token: &str) {
     assert_eq!(status, 400);
     let mut eve = slow(node, "eve", token);
     eve.set_nonblocking(false).unwrap();
-    // SEND, and the size of its body in base 128.
+    // A SEND header with a varint length.
     let _ = eve.write_all(&[0x30, 0x80, 0x80, 0x80, 0x05]);
     let _ = eve.write_all(&vec![b'x'; CONTENT_SIZE]);
     let _ = eve.read_to_end(&mut Vec::new());
@@ -109,7 +111,7 @@ fn people_who_chat_are_served_beside_everything_at_once() {
         ("WK_METRICS_TOKEN", "secret"),
         ("WK_AUTH_USERS", "op:secret:*"),
         ("WK_CLUSTER_SECRET", "secret"),
-        // Nobody is silent for so long.
+        // Keep silent connections open for the whole test.
         ("WK_LIMITS_CONNECTDEADLINE", "10m"),
         ("WK_CONNIDLETIME", "1h"),
     ]);
@@ -127,7 +129,7 @@ fn people_who_chat_are_served_beside_everything_at_once() {
             Pair::new(ann, bob)
         })
         .collect();
-    // The first messages make the channels.
+    // The first messages create the channels.
     chat(&mut pairs, PACE * 4);
     let before = chat(&mut pairs, time);
 
@@ -157,7 +159,7 @@ fn people_who_chat_are_served_beside_everything_at_once() {
         };
         let reads = || {
             for socket in &mut slow {
-                // Nothing may have come.
+                // There may be no data yet.
                 let size = socket.read(&mut [0; 64]).unwrap_or(0);
                 counts.slow_reads.fetch_add(u64::from(size > 0), Ordering::Relaxed);
             }
@@ -190,7 +192,7 @@ fn people_who_chat_are_served_beside_everything_at_once() {
     println!("{SILENT} silent, {SLOW} slow, {counts:?}");
     let Counts { guesses, bodies, slow_reads } = counts;
     assert!([guesses, bodies, slow_reads].iter().all(|count| count.load(Ordering::Relaxed) > 0));
-    // Nobody was cut off for what others did.
+    // The normal users must still be connected.
     drop((silent, slow));
     chat(&mut pairs, PACE * 4);
     assert!(node.is_alive());

@@ -1,6 +1,6 @@
-//! G1 and G15 on a disk that fails: a node whose disk reports an error ends and says so, one whose
-//! files are damaged does not start and names them, and what was acknowledged is there as soon as the
-//! disk allows it. `docs/disks.md` tells operators what they see here.
+//! G1 and G15 under disk failures. A node exits with a clear error on an I/O failure, refuses to
+//! start on corrupt files and names them, and serves all acknowledged data once the disk recovers.
+//! `docs/disks.md` describes these cases for operators.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use crate::support::client::Channel;
 use crate::support::node::Node;
 use crate::support::{Dice, copy};
 
-/// Sends one after the other, and remembers what was acknowledged.
+/// Sends sequentially and records the acknowledged payloads.
 #[derive(Default)]
 struct Sender {
     sent: u32,
@@ -26,7 +26,7 @@ impl Sender {
         Channel::person("reader")
     }
 
-    /// Whether the node took it.
+    /// Returns whether the send was acknowledged.
     fn send(&mut self, node: &Node) -> bool {
         self.sent += 1;
         let payload = format!("payload number {} of the test of disks", self.sent).into_bytes();
@@ -47,7 +47,7 @@ impl Sender {
         }
     }
 
-    /// Everything that was acknowledged is there, once and in order.
+    /// Asserts that all acknowledged messages are stored in order.
     fn check(&self, node: &Node) {
         let history = node.api().history("reader", &Channel::person("writer"));
         let kept: Vec<_> = history.into_iter().map(|message| message.payload).collect();
@@ -62,7 +62,7 @@ impl Sender {
     }
 }
 
-/// A node whose disk can be told to report errors. With epoll all of its writes do.
+/// Starts a node with disk fault injection. With epoll, it covers all writes.
 fn start(driver: &str) -> Node {
     let mut node = Node::prepare(&[("WK_DRIVER", driver)]);
     let order = node.folder().join("fault");
@@ -77,7 +77,7 @@ fn set_fault(node: &Node, fault: Option<&str>) {
     shim::set_fault(&node.folder().join("fault"), fault);
 }
 
-/// The node ends by itself, not well, and has said all of this since `log` was so long.
+/// Asserts that the node exits with a failure and logs every fragment after offset `log`.
 pub(super) fn ends(node: &mut Node, log: usize, words: &[&str]) {
     let status = node.ended();
     assert!(!status.success(), "{status}");
@@ -87,7 +87,7 @@ pub(super) fn ends(node: &mut Node, log: usize, words: &[&str]) {
     }
 }
 
-/// Where the storage keeps its files.
+/// The node's storage directory.
 pub(super) fn storage(node: &Node) -> PathBuf {
     node.data().join("data")
 }
@@ -104,7 +104,7 @@ fn a_node_ends_when_the_disk_reports_an_error_and_has_all_it_acknowledged() {
         sender.send_some(&node);
         let log = node.log().len();
         set_fault(&node, Some(fault));
-        // A write-ahead log has its room already.
+        // The write-ahead log is preallocated.
         let taken = sender.send(&node);
         assert!(!taken || driver == "io_uring", "{fault}: acknowledged");
         let path = storage(&node);
@@ -150,7 +150,7 @@ fn a_node_does_not_start_when_its_files_cannot_be_read() {
     sender.check(&node);
 }
 
-/// The file beside or below the log database that holds a payload, and its place there.
+/// Finds the log file that contains `payload`, and its offset.
 fn find(node: &Node, payload: &[u8]) -> (PathBuf, usize) {
     let folders = [storage(node), storage(node).join("log")];
     let files = folders.iter().flat_map(|folder| fs::read_dir(folder).unwrap());
@@ -204,8 +204,8 @@ fn a_node_does_not_start_with_a_damaged_log_and_names_the_file() {
     }
 }
 
-/// After a failed fsync the kernel has the bytes in memory, takes them for written, and writes them
-/// never. They must not stand between what is acknowledged later and its beginning.
+/// After a failed fsync, the kernel marks the cached pages clean and never writes them. They must
+/// not leave a gap before data that is acknowledged later.
 #[test]
 fn what_a_failed_fsync_left_in_memory_is_written_again() {
     let mut node = Node::prepare(&[("WK_DRIVER", "epoll")]);
@@ -226,7 +226,7 @@ fn what_a_failed_fsync_left_in_memory_is_written_again() {
     node.restart();
     sender.send_some(&node);
     node.kill();
-    // What a power cut leaves.
+    // Simulate a power failure.
     copy(&shadow, &node.data());
     node.restart();
     sender.check(&node);
@@ -256,7 +256,8 @@ fn no_fsync_follows_a_failed_one_on_any_thread() {
     }
 }
 
-/// A stop flushes several keyspaces at once, so other workers are queued behind the one whose fsync fails.
+/// A stop flushes several keyspaces concurrently, so other workers are queued behind the one whose
+/// fsync fails.
 #[test]
 fn no_table_is_written_after_a_failed_fsync_of_the_journal() {
     let mut node = start("io_uring");

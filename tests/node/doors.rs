@@ -1,4 +1,4 @@
-//! Doors that v2.2.5 leaves broken, each with its test.
+//! Connection and session handling, with a regression test for each known v2.2.5 bug.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -30,7 +30,7 @@ fn refusal(node: &Node, login: &Login) -> Refusal {
     Client::login(node, login).err().expect("a refusal")
 }
 
-/// v2.2.5: silence for six seconds.
+/// v2.2.5 sends nothing for six seconds.
 #[test]
 fn a_refused_connect_is_told_why_and_then_closed() {
     let node = Node::start_with(&[("WK_TOKENAUTHON", "true")]);
@@ -51,7 +51,7 @@ fn a_refused_connect_is_told_why_and_then_closed() {
     }
 }
 
-/// Messages of the system have no sender that a client could be.
+/// Clients must not be able to impersonate the sender of system messages.
 #[test]
 fn nobody_connects_as_the_system() {
     for token_auth in ["true", "false"] {
@@ -66,7 +66,7 @@ fn nobody_connects_as_the_system() {
                 assert_eq!(refusal(&node, &login), Refusal::Reason(AUTH_FAIL), "{transport:?}");
             }
         }
-        // `stress` switches no check off.
+        // `stress` does not disable authentication.
         let ann = Login::new("ann", Transport::Tcp).token("none");
         assert_eq!(Client::login(&node, &ann).is_ok(), token_auth == "false");
     }
@@ -115,7 +115,7 @@ fn a_login_that_was_replaced_or_quit_is_told_and_closed() {
     }
 }
 
-/// G9 at the door: what is sent after a kick does not reach the kicked connection.
+/// G9: messages sent after a kick do not reach the kicked connection.
 #[test]
 fn nothing_is_pushed_after_a_kick() {
     let node = Node::start();
@@ -129,11 +129,12 @@ fn nothing_is_pushed_after_a_kick() {
     assert_eq!(bob.rest(), []);
 }
 
-/// Idle connections on every port leave the storage what it needs; the log names the limit.
+/// Idle connections on any port cannot consume the descriptors reserved for storage, and the limit
+/// is logged.
 #[test]
 fn clients_that_use_up_the_descriptors_cost_nobody_a_message() {
     const IDLE_COUNT: usize = 400;
-    /// Enough for the log to begin new tables.
+    /// Enough for the log to create new tables.
     const SEND_COUNT: usize = 250;
     let _alone = alone();
     open_files(4096);
@@ -158,7 +159,7 @@ fn clients_that_use_up_the_descriptors_cost_nobody_a_message() {
         let status = status.unwrap_or_else(|| panic!("no answer after {n} messages")).unwrap();
         assert!(status.contains(" 200 "), "{status} after {n} messages");
     };
-    // Its shard has accepted the back end before another one gives the last descriptor away.
+    // Ensure that the backend connection is accepted before the descriptors run out.
     send(0);
     let doors =
         [node.tcp(), node.ws(), node.api_address(), node.manager(), node.demo(), node.cluster()];
@@ -171,7 +172,7 @@ fn clients_that_use_up_the_descriptors_cost_nobody_a_message() {
     drop(idle);
 }
 
-/// v2.2.5 never answers one to three of a hundred CONNECTs.
+/// v2.2.5 ignores 1–3% of CONNECTs.
 #[test]
 fn each_of_10_000_good_connects_is_answered() {
     const COUNT: u32 = 10_000;
@@ -201,12 +202,12 @@ fn each_of_10_000_good_connects_is_answered() {
     assert_eq!(lost.load(Ordering::Relaxed), 0, "CONNECTs of {COUNT} were not answered");
 }
 
-/// v2.2.5 says so before its slots take writes.
+/// v2.2.5 reports healthy before its slots accept writes.
 #[test]
 fn health_says_ok_only_once_every_slot_takes_writes() {
     let mut node = Node::start();
     for round in 0..3 {
-        // Channels and users of many slots, at the first moment, without a second try.
+        // Write to many slots immediately, without retries.
         let mut ann = Client::connect(&node, "ann", Transport::Tcp);
         for n in 0..64 {
             let no = format!("{round}-{n}");
@@ -225,7 +226,7 @@ fn health_says_ok_only_once_every_slot_takes_writes() {
     }
 }
 
-/// v2.2.5's process ends at one blank uid in a list, and again at each restart.
+/// A blank uid in a list crashes v2.2.5, and again at every restart.
 #[test]
 fn blank_uids_in_a_list_are_dropped() {
     let mut node = Node::start();
@@ -250,7 +251,7 @@ fn blank_uids_in_a_list_are_dropped() {
     }
 }
 
-/// v2.2.5's process ends.
+/// This crashes v2.2.5.
 #[test]
 fn a_manager_with_a_wrong_token_is_refused_and_nobody_else_notices() {
     let node = Node::start_with(&[("WK_MANAGERTOKEN", "secret")]);
@@ -280,7 +281,7 @@ fn a_client_key_that_everybody_knows_is_refused() {
     }
 }
 
-/// v2.2.5 loses the rest of the batch, a PING in it too.
+/// v2.2.5 drops the rest of the batch, including PINGs.
 #[test]
 fn a_frame_that_does_not_decrypt_harms_no_other_frame_of_its_batch() {
     let node = Node::start();
@@ -290,10 +291,10 @@ fn a_frame_that_does_not_decrypt_harms_no_other_frame_of_its_batch() {
         let to = Channel::person("bob");
         let (first, good) = ann.frame(&to, "first", b"before");
         let mut batch = vec![good];
-        // The first of two blocks ends in a letter, which is no padding.
+        // The first of the two blocks ends in a letter, which is invalid padding.
         let two = BASE64_STANDARD.decode(ann.seal(&[b'a'; 16])).unwrap();
         let unpadded = BASE64_STANDARD.encode(&two[..16]);
-        // Each under a right key: not base64, empty, no whole block, and not padded.
+        // Each has a valid message key: invalid base64, empty, a partial block, and unpadded.
         let bad: [&[u8]; 4] = [b"***", b"", b"AAAA", unpadded.as_bytes()];
         for (n, wire) in (1000..).zip(bad) {
             batch.push(ann.frame_of_wire(n, &to, "bad", wire));
@@ -317,7 +318,7 @@ fn a_frame_that_does_not_decrypt_harms_no_other_frame_of_its_batch() {
     }
 }
 
-/// G5, G10: what was sent while a user was away is counted, found, and read away.
+/// G5, G10: messages to an offline user are listed, counted as unread, and can be marked read.
 #[test]
 fn an_offline_user_finds_what_was_sent_with_its_true_unread_count() {
     let node = Node::start();

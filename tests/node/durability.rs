@@ -1,7 +1,7 @@
-//! G1 to G7 over the end of the process: writers over every door, a kill at a random moment, a
-//! restart on the same directory, again and again; then the whole history is checked.
+//! G1 to G7 across crashes. Writers use every transport while the node is repeatedly killed at
+//! random times and restarted; the whole history is then checked.
 //!
-//! `JINDOU_ROUNDS` sets how often (5 in the everyday run, 25 and more before a release).
+//! `JINDOU_ROUNDS` sets the number of kills (5 by default, at least 25 before a release).
 
 use std::fs;
 use std::sync::{Arc, RwLock};
@@ -22,7 +22,7 @@ fn g1_to_g7_hold_over_kills_at_random_moments() {
     survive(dice, Node::start(), rounds, |_| {});
 }
 
-/// kill -9 leaves the page cache alive; this disk does not, see `shim/lossy.c`.
+/// The page cache survives SIGKILL, so `shim/lossy.c` discards writes that were not fsynced.
 #[test]
 fn g1_to_g7_hold_over_kills_on_a_disk_that_loses_what_was_not_fsynced() {
     let _alone = alone();
@@ -37,12 +37,12 @@ fn g1_to_g7_hold_over_kills_on_a_disk_that_loses_what_was_not_fsynced() {
     node.set("JINDOU_SHIM_ROOT", data.to_str().unwrap());
     node.set("JINDOU_SHIM_SHADOW", shadow.to_str().unwrap());
     node.set("JINDOU_SHIM_FSYNC_US", "5000");
-    // What these files say was true when it was written, however soon it reaches the disk.
+    // These markers are accurate when written, so they may safely reach the disk early.
     node.set("JINDOU_SHIM_EAGER", ".synced");
     node.launch();
     node.wait_ready();
     survive(dice, node, rounds, |node| {
-        // What the power cut left becomes the disk.
+        // Keep only the data that survives a power failure.
         copy(&node.folder().join("shadow"), &node.data());
     });
 }

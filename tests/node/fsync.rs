@@ -1,6 +1,6 @@
-//! G1 in the narrow sense: nothing is acknowledged before it is fsynced. A preloaded library
-//! (`shim/hold.c`) keeps every fsync of the node waiting for as long as a file exists. It sees no writes by io_uring: that
-//! nobody is answered before one has ended is tried in `cluster/src/wal.rs`.
+//! G1: nothing is acknowledged before it is fsynced. A preloaded library (`shim/hold.c`) blocks
+//! every fsync while a file exists. It cannot intercept io_uring writes, which are tested in
+//! `cluster/src/wal.rs`.
 
 use std::fs;
 use std::sync::mpsc;
@@ -15,7 +15,7 @@ use crate::support::client::{Channel, Client, Event, SUCCESS, Transport};
 use crate::support::node::Node;
 use crate::support::{PATIENCE, eventually};
 
-/// For how long nothing may be acknowledged. An fsync here takes milliseconds, and a request has 5 s.
+/// How long fsync is blocked: well above a normal fsync and below the 5 s request timeout.
 const HELD: Duration = Duration::from_secs(1);
 
 #[test]
@@ -61,7 +61,7 @@ fn g1_nothing_is_acknowledged_while_fsync_is_held_back() {
     thread::sleep(HELD);
 
     for client in clients.iter_mut().chain([&mut reader]) {
-        // Nobody waits for the disk but those who must (no shard thread blocks in it).
+        // PING still works, because no shard thread blocks on the disk.
         client.ping();
         assert_eq!(client.rest(), [], "{} was told of what is not on the disk", client.uid());
     }

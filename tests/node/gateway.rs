@@ -1,5 +1,5 @@
-//! The gateway of `deploy/cluster` in front of a node: a published SDK, clients over TCP, the API and the pages. Left out where
-//! nginx is neither there nor can be installed.
+//! Tests the nginx reverse proxy of `deploy/cluster` with a published SDK, TCP clients, the API and
+//! the web UI. Skipped if nginx is missing and cannot be installed.
 
 mod rolling_restart;
 
@@ -21,14 +21,14 @@ use crate::support::node::Node;
 use crate::support::ports::Ports;
 use crate::support::{PATIENCE, eventually, http};
 
-/// nginx with the configuration of `deploy/cluster`, in which only addresses are others.
+/// nginx with the configuration of `deploy/cluster`, changing only addresses.
 struct Gateway {
     nginx: Child,
     ports: Ports,
 }
 
 impl Gateway {
-    /// `None`: there is no nginx.
+    /// Returns `None` if nginx is unavailable.
     fn start(node: &Node) -> Option<Self> {
         Self::start_for([node; 3])
     }
@@ -62,7 +62,7 @@ impl Gateway {
             text = text.replace(&format!("listen {usual};"), &format!("listen {own};"));
             text = text.replace(&format!("${{GATEWAY}}:{usual}"), &own);
         }
-        // Its usual folders are those of root.
+        // nginx's default directories belong to root.
         let folder = nodes[0].folder().join("nginx");
         fs::create_dir(&folder).unwrap();
         let kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
@@ -110,7 +110,7 @@ impl Drop for Gateway {
     }
 }
 
-/// A connection from another address of this machine.
+/// Connects from another loopback address.
 fn dial(from: &str, to: &str) -> TcpStream {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     let [from, to] =
@@ -141,7 +141,7 @@ fn npm_wukongimjssdk_makes_its_round_trip_through_the_gateway() {
 
 #[test]
 fn the_gateway_serves_each_port_and_names_its_clients() {
-    // As docs/security.md wants it: clients have addresses of this machine, too.
+    // Trust only the proxy, as docs/security.md advises: the clients also use loopback addresses.
     let node = Node::start_with(&[("WK_TRUSTEDPROXIES", "127.0.0.1")]);
     let Some(gateway) = Gateway::start(&node) else {
         return;
@@ -153,7 +153,7 @@ fn the_gateway_serves_each_port_and_names_its_clients() {
     ann.deliver(&Channel::person("bob"), "1", b"hello");
     assert_eq!(bob.receive().payload, b"hello");
 
-    // Clients have their own addresses, whatever they say of themselves.
+    // Clients cannot spoof their address with forwarding headers.
     let connect = |uid: &str| {
         json!({"method": "connect", "id": "c", "params": {"uid": uid, "deviceId": "d"}}).to_string()
     };
@@ -183,13 +183,13 @@ fn the_gateway_serves_each_port_and_names_its_clients() {
     };
     assert_eq!(["tom", "wim"].map(address_of), ["127.0.0.7", "127.0.0.8"]);
 
-    // A body above nginx's own bound of 1 MiB.
+    // A body above nginx's default limit of 1 MiB.
     let payload = "A".repeat(2 << 20);
     let group = json!({"channel_id": "g", "channel_type": 2, "subscribers": [payload]}).to_string();
     let reply = http::request(&gateway.api(), "POST", "/channel", group.as_bytes()).unwrap();
     assert_eq!(reply.status, 400, "{}", reply.text());
     assert!(reply.json()["msg"].is_string(), "the node has answered itself");
-    // It sends browsers on to the page.
+    // Browsers are redirected to the demo page.
     let login = http::request(&gateway.demo(), "GET", "/login", b"").unwrap();
     assert_eq!(login.status, 301, "{}", login.text());
     for (address, path, wanted) in [

@@ -1,4 +1,4 @@
-//! A receiver of webhooks that speaks gRPC: hyper's server side on a thread.
+//! A mock gRPC webhook receiver, running hyper on its own thread.
 
 use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
@@ -21,13 +21,13 @@ use monoio_compat::hyper::{MonoioExecutor, MonoioIo};
 
 use crate::receiver::{Call, Calls};
 
-/// What it does with a call.
+/// The response to one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Success,
     /// `EventStatus::Error`.
     Error,
-    /// A code of gRPC in the trailers.
+    /// A gRPC status code in the trailers.
     Code(&'static str),
     /// The stream is reset.
     Reset,
@@ -35,7 +35,7 @@ pub enum Outcome {
 
 #[derive(Default)]
 struct Shared {
-    /// For the next calls; then success.
+    /// Outcomes of the next requests. Later ones succeed.
     outcomes: Mutex<VecDeque<Outcome>>,
     calls: Calls,
 }
@@ -47,7 +47,7 @@ pub struct GrpcReceiver {
 }
 
 impl GrpcReceiver {
-    /// One on a free port that does so with the first calls.
+    /// Starts on a free port, with scripted outcomes for the first requests.
     pub fn start(outcomes: &[Outcome]) -> Self {
         let shared = Arc::new(Shared::default());
         shared.outcomes.lock().unwrap().extend(outcomes);
@@ -65,12 +65,12 @@ impl GrpcReceiver {
         &self.address
     }
 
-    /// How many of the first answers are left.
+    /// The number of unused scripted outcomes.
     pub fn outcomes_left(&self) -> usize {
         self.shared.outcomes.lock().unwrap().len()
     }
 
-    /// What it has taken.
+    /// The accepted requests.
     pub fn calls(&self) -> &Calls {
         &self.shared.calls
     }
@@ -98,7 +98,7 @@ async fn answer(request: Request<Incoming>, shared: Arc<Shared>) -> io::Result<R
     let outcome = shared.outcomes.lock().unwrap().pop_front().unwrap_or(Outcome::Success);
     let (frames, code): (&'static [u8], _) = match outcome {
         Outcome::Success => (b"\0\0\0\0\x02\x08\x01", "0"),
-        // Proto3 leaves zeros out.
+        // Proto3 omits zero values.
         Outcome::Error => (b"\0\0\0\0\0", "0"),
         Outcome::Code(code) => (b"", code),
         Outcome::Reset => return Err(io::Error::other("reset")),
@@ -125,7 +125,7 @@ async fn whole(mut body: Incoming) -> Vec<u8> {
     bytes
 }
 
-/// `EventReq { string event = 1; bytes data = 2; }`, both there.
+/// Decodes `EventReq { string event = 1; bytes data = 2; }`. Both fields must be present.
 fn event_of(frame: &[u8]) -> (String, Vec<u8>) {
     let size = u32::from_be_bytes(frame[1..5].try_into().unwrap());
     assert_eq!((frame[0], size as usize), (0, frame.len() - 5));
@@ -152,7 +152,7 @@ fn field<'a>(rest: &mut &'a [u8], tag: u8) -> &'a [u8] {
     field
 }
 
-/// The frames of an answer.
+/// The frames of a response.
 struct Parts(VecDeque<Frame<Bytes>>);
 
 impl Body for Parts {

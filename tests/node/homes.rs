@@ -1,4 +1,4 @@
-//! Which shard serves a client (decision 0005).
+//! Shard affinity of client connections (decision 0005).
 
 use std::{
     io::{Read as _, Write as _},
@@ -26,7 +26,7 @@ fn a_client_of_plain_tcp_is_served_by_the_shard_of_its_user() {
         stream.write_all(&Login::new(&uid, Transport::Tcp).frame().0).unwrap();
         stream
     };
-    // No CONNECT is late then, however busy the machine is.
+    // Stop the node so that every CONNECT arrives before its accept, even on a busy machine.
     node.signal(Signal::SIGSTOP);
     let mut streams: Vec<_> = of_second.take(20).map(greet).collect();
     node.signal(Signal::SIGCONT);

@@ -1,4 +1,4 @@
-//! What clients send is judged before it is stored: by a back end, and by a list of words (docs/hooks.md).
+//! Moderation of client messages before storage, by a backend hook or a word list (docs/hooks.md).
 
 use std::fs;
 use std::sync::{Arc, Condvar, Mutex};
@@ -13,23 +13,22 @@ use crate::support::node::Node;
 use crate::support::{PATIENCE, eventually};
 use crate::webhooks::{metrics, signature};
 
-/// SENDACK: not now.
+/// The SENDACK reason for a temporary failure.
 const BUSY: u8 = 15;
 
-/// What a message says.
 fn words(message: &Value) -> String {
     let payload = BASE64_STANDARD.decode(message["payload"].as_str().unwrap()).unwrap();
     String::from_utf8(payload).unwrap()
 }
 
-/// An answer with a verdict for each message, by its words.
+/// Builds a hook response with a verdict for each message's payload.
 fn judge(body: &Value, verdict: impl Fn(&str) -> Value) -> String {
     let messages = body.as_array().unwrap().iter();
     Value::from(messages.map(|message| verdict(&words(message))).collect::<Vec<Value>>())
         .to_string()
 }
 
-/// Sends, and gives the reason of the SENDACK.
+/// Sends a message and returns the SENDACK reason.
 fn send(client: &mut Client, to: &Channel, words: &str) -> u8 {
     let client_seq = client.send(to, words, words.as_bytes()).unwrap();
     client.ack(client_seq).reason
@@ -113,7 +112,7 @@ fn while_a_back_end_is_away_the_settings_decide_by_channel_type() {
     for line in [
         "jindou_hook_verdicts_total{verdict=\"none_passed\"} 8",
         "jindou_hook_verdicts_total{verdict=\"none_refused\"} 8",
-        // Then it is left alone for a second.
+        // The circuit breaker then opens for one second.
         "jindou_hook_failures_total 5",
     ] {
         assert!(metrics.lines().any(|l| l == line), "{line} is missing");

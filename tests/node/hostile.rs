@@ -1,5 +1,5 @@
-//! G17 and G18: whatever comes on any port harms only its sender. In every test a well-behaved pair
-//! chats on; each of its messages must arrive.
+//! G17 and G18: hostile input on any port affects only its sender. Throughout each test, a
+//! well-behaved pair must receive all its messages.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -13,7 +13,7 @@ use crate::support::{Dice, PATIENCE, alone, eventually, open_files};
 /// Largest remaining length of a frame.
 const FRAME_MAX: u32 = 1_048_576;
 
-/// Two users who must not notice anything.
+/// Two users that must be unaffected.
 struct Pair {
     ann: Client,
     bob: Client,
@@ -31,7 +31,7 @@ impl Pair {
         }
     }
 
-    /// A message there and one back.
+    /// Sends one message in each direction.
     fn chat(&mut self) {
         self.count += 1;
         let (start, text) = (Instant::now(), format!("message {}", self.count));
@@ -46,7 +46,7 @@ impl Pair {
         self.slowest = self.slowest.max(start.elapsed());
     }
 
-    /// They chat until the server has ended another session.
+    /// Exchanges messages until the server closes `other`.
     fn chat_until_closed(&mut self, other: &mut Client) {
         let end = Instant::now() + PATIENCE;
         loop {
@@ -59,7 +59,7 @@ impl Pair {
         }
     }
 
-    /// They chat on, and the node is well.
+    /// Asserts that messaging still works and the node is alive.
     fn end(mut self, node: &mut Node) {
         for _ in 0..10 {
             self.chat();
@@ -69,7 +69,7 @@ impl Pair {
     }
 }
 
-/// Waits until the server has ended a connection; what it said before.
+/// Reads until the server closes the connection and returns the received bytes.
 fn until_closed(socket: &mut TcpStream) -> Vec<u8> {
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut said = Vec::new();
@@ -81,13 +81,13 @@ fn until_closed(socket: &mut TcpStream) -> Vec<u8> {
     said
 }
 
-/// Of the doors that a single node need not have, those that it has.
+/// The addresses of the optional listeners that are open.
 fn optional_doors(node: &Node) -> Vec<String> {
     let doors = [node.demo(), node.cluster()];
     doors.into_iter().filter(|address| TcpStream::connect(address).is_ok()).collect()
 }
 
-/// The head of a frame of this type and remaining length.
+/// A frame header with this type and remaining length.
 fn head(kind: u8, mut size: u32) -> Vec<u8> {
     let mut out = vec![kind << 4];
     loop {
@@ -123,7 +123,7 @@ fn g17_garbage_on_every_port_harms_only_its_sender() {
             let mut socket = TcpStream::connect(address).unwrap();
             let size = dice.between(1, 3000) as usize;
             let garbage = [openings[round % openings.len()], &dice.bytes(size)].concat();
-            // The server may have had enough before all is written.
+            // The server may close the connection during the write.
             let _ = socket.write_all(&garbage);
             if dice.between(0, 2) == 0 {
                 let _ = socket.shutdown(std::net::Shutdown::Write);
@@ -149,7 +149,7 @@ fn g17_a_frame_that_was_cut_anywhere_only_ends_its_own_connection() {
             pair.chat();
         }
     }
-    // Each gives up within the deadline for CONNECT, without a word.
+    // Each connection is closed silently at the CONNECT deadline.
     for mut socket in waiting {
         assert_eq!(until_closed(&mut socket), b"");
     }
@@ -167,7 +167,7 @@ fn g17_an_oversized_frame_is_refused_as_soon_as_its_length_is_known() {
         assert_eq!(until_closed(&mut stranger), b"");
         for transport in [Transport::Tcp, Transport::Ws] {
             let mut known = Client::connect(&node, "known", transport);
-            // A SEND of which the number has come is answered.
+            // A SEND gets a SENDACK if its client seq has arrived.
             known.write(&[[head(3, size), vec![0, 0, 0, 0, 7]].concat()]).unwrap();
             let Some((_, Event::Ack(ack))) = known.next(PATIENCE) else { panic!("no SENDACK") };
             assert_eq!((ack.client_seq, ack.reason), (7, 11));
@@ -175,7 +175,7 @@ fn g17_an_oversized_frame_is_refused_as_soon_as_its_length_is_known() {
         }
         pair.chat();
     }
-    // A length that does not end, and WebSocket frames of 2^63 bytes.
+    // An unterminated varint length, and a WebSocket frame of 2^63 bytes.
     let mut stranger = TcpStream::connect(node.tcp()).unwrap();
     stranger.write_all(&[0x10, 0xff, 0xff, 0xff, 0xff, 0xff]).unwrap();
     until_closed(&mut stranger);
@@ -193,7 +193,8 @@ fn g17_a_session_written_byte_by_byte_is_a_session() {
         let mut slow = Client::connect(&node, &format!("slow-{transport:?}"), transport);
         let mut peer = Client::connect(&node, "peer", Transport::Tcp);
         let (client_seq, frame) = slow.frame(&Channel::person("peer"), "no", b"one by one");
-        // On WebSocket a message may hold any part of a packet; JSON-RPC is whole objects there.
+        // A binary WebSocket message may hold any part of a packet, but JSON-RPC requires whole
+        // objects.
         match transport {
             Transport::Tcp | Transport::JsonTcp => {
                 for byte in &frame {
@@ -224,7 +225,7 @@ fn g17_whole_frames_before_a_bad_one_are_handled() {
         let no = format!("{bad:?}");
         let (_, good) = sender.frame(&Channel::person("peer"), &no, b"kept");
         sender.raw(&[good, bad].concat()).unwrap();
-        // The connection may end before the SENDACK: the sender would send again.
+        // The connection may close before the SENDACK; a client would then retry.
         sender.closed();
         assert_eq!(peer.receive().client_msg_no, no);
         pair.chat();
@@ -243,7 +244,7 @@ fn g11_a_half_open_connection_is_closed_and_its_user_offline() {
         let mut half = Client::connect(&node, &uid, transport);
         half.close_half();
         pair.chat_until_closed(&mut half);
-        // And one that says nothing more is closed after the idle time.
+        // A silent connection is closed after the idle timeout.
         pair.chat_until_closed(silent);
         eventually("offline", || {
             pair.chat();
@@ -262,7 +263,7 @@ fn g17_10_000_connections_that_say_nothing_are_closed_and_nobody_waits_for_them(
     let mut pair = Pair::new(&node);
     let mut silent = Vec::new();
     for n in 0..COUNT {
-        // Tenths of TCP and WebSocket, and of those that begin an upgrade.
+        // Half use TCP and half WebSocket; some of the latter start an upgrade.
         let address = if n % 10 < 5 { node.tcp() } else { node.ws() };
         let mut socket = TcpStream::connect(address).unwrap();
         if n % 10 > 7 {
@@ -288,7 +289,7 @@ fn g18_a_slow_reader_costs_only_its_own_connection() {
     let _alone = alone();
     let mut node = Node::start();
     let mut pair = Pair::new(&node);
-    // A session that is granted and never reads again: its CONNACK stays in the kernel.
+    // This client logs in and never reads, not even its CONNACK.
     let mut slow = TcpStream::connect(node.tcp()).unwrap();
     slow.write_all(&Login::new("slow", Transport::Tcp).frame().0).unwrap();
     eventually("the slow session", || (!node.api().connections("slow").is_empty()).then_some(()));

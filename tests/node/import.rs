@@ -1,5 +1,5 @@
-//! `jindou import` from a stand-in that answers as v2.2.5 does: away at times, with damaged answers,
-//! and killed in the middle.
+//! `jindou import` from a mock v2.2.5 server, with outages, truncated responses and a killed
+//! import.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -19,25 +19,25 @@ use crate::support::node::Node;
 use crate::support::nodes::Nodes;
 use crate::support::{PATIENCE, alone};
 
-/// Messages of each group, and groups.
+/// Messages per group, and the number of groups.
 const MESSAGES: u64 = 430;
 const GROUPS: u64 = 3;
-/// Rows of users: more than a page.
+/// More users than fit on one page.
 const USERS: u64 = 450;
 
-/// What the stand-in does to an answer.
+/// The fault injected into a response.
 #[derive(Clone, Copy, PartialEq)]
 enum Fate {
     Whole,
     /// The second half is missing.
     Cut,
-    /// The connection ends without a word.
+    /// The connection closes without a response.
     Dropped,
-    /// No answer ever: whoever asks is killed meanwhile.
+    /// The request hangs until the importer is killed.
     Withheld,
 }
 
-/// Decides an answer's fate by its number among the histories, from 1, and the channel asked for.
+/// Selects the fault from the history request's number, starting at 1, and its channel.
 type Fates = dyn Fn(u64, &str) -> Fate + Send + Sync;
 
 struct StandIn {
@@ -75,7 +75,7 @@ fn import(from: &str, to: &Node, patience: u64) -> Command {
     command
 }
 
-/// How many of what both sides hold, by the table that an import ends with; they must be the same.
+/// Parses the import's final table, asserts that source and target match, and returns the counts.
 fn same(done: &Output) -> BTreeMap<String, u64> {
     let told = String::from_utf8_lossy(&done.stdout);
     let errors = String::from_utf8_lossy(&done.stderr);
@@ -132,7 +132,7 @@ fn query<'a>(target: &'a str, name: &str) -> Option<&'a str> {
     query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
-/// A page of rows made at `1..=count`, the youngest first.
+/// A page of rows created at `1..=count`, newest first.
 fn page(target: &str, count: u64, row: impl Fn(u64) -> Value) -> Value {
     let limit: u64 = query(target, "limit").unwrap().parse().unwrap();
     let before = query(target, "offset_created_at").map_or(count + 1, |at| at.parse().unwrap());
@@ -198,7 +198,7 @@ fn history(body: &Value) -> Value {
 #[test]
 fn an_import_that_was_killed_goes_on_and_ends_with_the_same_on_both_sides() {
     let mut node = Node::start_with(&[("WK_TOKENAUTHON", "true")]);
-    // Some answers are cut off, some never come; the sixth stands until the import is killed.
+    // Some responses are truncated or dropped; the sixth hangs until the import is killed.
     let source = StandIn::start(Arc::new(|number, _| match number {
         2 => Fate::Cut,
         4 => Fate::Dropped,
@@ -245,7 +245,7 @@ fn an_import_that_was_killed_goes_on_and_ends_with_the_same_on_both_sides() {
     let rows = api.post("/migrate/conversations/read", &json!({"uids": ["u2", "u3", "u4"]}));
     assert_eq!(rows.as_array().unwrap().len(), 2, "members get no conversation by themselves");
 
-    // Tokens log in, and sends go on after what was there.
+    // Imported tokens authenticate, and seqs continue after the imported messages.
     let login = Login::new("u2", Transport::Tcp).token("t2").device("d", 0);
     let mut client = Client::login(&node, &login).unwrap();
     let ack = client.deliver(&group, "new", b"hello");
@@ -272,7 +272,7 @@ fn three_nodes_are_imported_to_and_from_by_any_of_them_while_another_dies() {
         }
     }
 
-    // Any of them gives everything back, but no tokens.
+    // Any node can serve as a source for everything except tokens.
     let alone = Node::start();
     let doors = several.doors();
     let second = thread::scope(|scope| {

@@ -1,5 +1,5 @@
-//! Plugins that managers bring (docs/plugins.md#installing), and what `/plugins` tells of one that fails. The plugin
-//! is that of [`crate::plugins`].
+//! Plugin upload through the manager (docs/plugins.md#installing), and failure reporting in
+//! `/plugins`. Uses the test plugin of [`crate::plugins`].
 
 use std::fs;
 
@@ -11,11 +11,11 @@ use crate::support::node::Node;
 use crate::support::nodes::Nodes;
 use crate::support::{PATIENCE, eventually};
 
-/// As large as the largest that is published.
+/// The size of the largest published plugin.
 const SIZE: usize = 63 << 20;
 const USERS: &str = "admin:admin:* op:op:[*:r,pluginUninstall:w]";
 
-/// A script that starts the plugin of [`crate::plugins`], and writes a line a second beside it; the rest is never read.
+/// A script, padded to `size`, that starts the test plugin and prints a line every second.
 pub(super) fn program(size: usize) -> Vec<u8> {
     let program = std::env::current_exe().unwrap();
     let script = format!(
@@ -28,13 +28,13 @@ pub(super) fn program(size: usize) -> Vec<u8> {
     file
 }
 
-/// The token with which a manager shows who he is.
+/// Logs in to the manager and returns the token.
 fn log_in(node: &Node, name: &str) -> String {
     let login = node.api().post("/manager/login", &json!({"username": name, "password": name}));
     login["token"].as_str().unwrap().to_owned()
 }
 
-/// Sends a file, of which so much is announced.
+/// Uploads `file` with `size` as its `Content-Length`.
 fn send(node: &Node, target: &str, token: &str, size: usize, file: &[u8]) -> Reply {
     let address = node.api_address();
     let head = format!(
@@ -43,7 +43,7 @@ fn send(node: &Node, target: &str, token: &str, size: usize, file: &[u8]) -> Rep
     http::exchange(4 * PATIENCE, &address, &[head.as_bytes(), file].concat()).unwrap()
 }
 
-/// What a node tells of its plugin, when that is so.
+/// Waits for a `/plugins` entry that matches the predicate.
 fn wait_for(node: &Node, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
     eventually(what, || {
         let all = node.api().get("/plugins");
@@ -51,7 +51,7 @@ fn wait_for(node: &Node, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
     })
 }
 
-/// The most memory that a node has had, in bytes.
+/// The node's peak resident memory in bytes.
 fn peak_memory(node: &Node) -> usize {
     let status = fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
@@ -111,7 +111,7 @@ fn a_file_that_is_no_plugin_gets_one_line_and_none_of_it_is_taken() {
         let (status, why) = refused(&format!("/plugin/install?file={name}"), &admin, 10, script);
         assert!(status == 400 && why.contains("ends in .wkp"), "{name}: {why}");
     }
-    // Nothing of it has come, and nobody waits for it.
+    // Rejected from the headers alone, without waiting for the body.
     assert_eq!(refused(good, &admin, 300 << 20, b"").1, "a plugin may have 256 MiB at most");
     assert_eq!(refused(good, &admin, 3, b"MZ\0").1, "this is no program for this machine");
     let folder = fs::read_dir(node.data().join("plugins")).unwrap();

@@ -1,4 +1,5 @@
-//! Clients that log in with a JWT, by the keys of a file or of a real server of them, which changes them and goes away.
+//! Client JWT authentication with keys from a file or a JWKS server, including key rotation and
+//! outages.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -24,10 +25,10 @@ use crate::support::node::Node;
 use crate::wss::Files;
 
 const REFUSED: Refusal = Refusal::Reason(2);
-/// So long after its expiry a token is still taken, in seconds.
+/// Seconds for which an expired token is still accepted.
 const LEEWAY: i64 = 60;
 
-/// Whoever signs tokens.
+/// A token signing key.
 pub(crate) struct Signer {
     kid: &'static str,
     key: Key,
@@ -43,7 +44,7 @@ fn code(bytes: impl AsRef<[u8]>) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// Claims of a user, whose token expires in so many seconds.
+/// Claims for `uid` that expire after `seconds`.
 pub(crate) fn claims(uid: &str, seconds: i64) -> Value {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs().cast_signed();
     json!({"sub": uid, "exp": now + seconds, "iss": "https://id.example.com"})
@@ -67,7 +68,7 @@ impl Signer {
         Self { kid, key: Key::Secret(secret.into()) }
     }
 
-    /// As a JWKS has it.
+    /// The key in JWK form.
     fn jwk(&self) -> Value {
         match &self.key {
             Key::P256(key) => {
@@ -91,7 +92,7 @@ impl Signer {
         self.sign_as(algorithm, claims)
     }
 
-    /// The same, saying that another algorithm was used.
+    /// Signs with the real key but puts `algorithm` in the header.
     fn sign_as(&self, algorithm: &str, claims: &Value) -> String {
         let header = json!({"alg": algorithm, "kid": self.kid, "typ": "JWT"});
         let signed = format!("{}.{}", code(header.to_string()), code(claims.to_string()));
@@ -111,10 +112,10 @@ pub(crate) fn set_of(keys: &[&Signer]) -> String {
     json!({"keys": keys.iter().map(|key| key.jwk()).collect::<Vec<_>>()}).to_string()
 }
 
-/// An HTTPS server that gives out keys.
+/// A mock JWKS endpoint over HTTPS.
 struct Server {
     address: String,
-    /// `None`: it is away.
+    /// `None` simulates an outage.
     keys: Arc<Mutex<Option<String>>>,
     asked: Arc<AtomicUsize>,
 }
@@ -147,7 +148,7 @@ impl Server {
                 let session = ServerConnection::new(config.clone()).unwrap();
                 let mut stream = StreamOwned::new(session, socket.unwrap());
                 let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", keys.len());
-                // Whoever asks may have gone.
+                // The client may have disconnected.
                 let _ = stream.read(&mut [0; 4096]);
                 let _ = stream.write_all((head + &keys).as_bytes());
                 stream.conn.send_close_notify();
@@ -191,7 +192,7 @@ fn clients_log_in_by_the_keys_of_a_server_that_changes_them_and_goes_away() {
         assert_eq!(bob.receive().payload, b"hello");
     }
 
-    // Nobody becomes anybody by a token that is not good, or not theirs.
+    // Invalid tokens and tokens of other users are rejected.
     let mut other_issuer = claims("ann", 600);
     other_issuer["iss"] = json!("https://evil.example.com");
     let unsigned = format!(
@@ -224,7 +225,8 @@ fn clients_log_in_by_the_keys_of_a_server_that_changes_them_and_goes_away() {
     let log = node.log();
     assert!(log.contains("its JWT has expired") && !log.contains(&good), "{log}");
 
-    // The server has another key: the first token that names it has the node ask. Names that are made up don't, soon.
+    // After a rotation, the first token with the new key ID triggers a fetch. Further fetches for
+    // unknown IDs are rate limited.
     server.set(Some(&[&second]));
     let asked = server.asked.load(Ordering::Relaxed);
     let next = second.sign(&claims("ann", 600));
@@ -250,14 +252,14 @@ fn a_session_ends_with_its_token_unless_a_new_one_was_shown() {
     let mut eve = log_in(&node, Transport::Ws, "eve", &signer.sign(&claims("eve", 5 - LEEWAY)));
     let renewed = signer.sign(&claims("ann", 600));
     let mut again = log_in(&node, Transport::Tcp, "ann", &renewed).unwrap();
-    // That of the same device takes its place.
+    // The new session replaces that of the same device.
     ann.closed();
     let eve = eve.as_mut().unwrap();
     eve.closed();
     assert_eq!(eve.rest(), [], "without a DISCONNECT it comes again by itself");
     again.ping();
 
-    // The file has another key from now on, and is damaged later.
+    // Rotate the key in the file, then corrupt the file.
     let next = Signer::secret("2");
     fs::write(&file, set_of(&[&next])).unwrap();
     let token = next.sign(&claims("ann", 600));

@@ -1,4 +1,5 @@
-//! What a machine refuses a node, and how it runs all the same.
+//! Running under operating-system restrictions: io_uring memory, socket families, CPU affinity and
+//! descriptor inheritance.
 
 use std::fs;
 use std::net::UdpSocket;
@@ -18,7 +19,8 @@ use crate::support::program;
 
 const ENTRIES: &str = "JINDOU_TEST_RING_ENTRIES";
 
-/// Where a call's number and the low half of its first argument stand.
+/// Loads a word of `seccomp_data`: the syscall number at offset 0, or the low half of the first
+/// argument at 16.
 const LOAD: u32 = libc::BPF_LD | libc::BPF_W | libc::BPF_ABS;
 const IS: u32 = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
 const RETURN: u32 = libc::BPF_RET | libc::BPF_K;
@@ -35,7 +37,7 @@ fn allow() -> sock_filter {
     statement(RETURN, libc::SECCOMP_RET_ALLOW, 0, 0)
 }
 
-/// Makes larger rings fail for want of memory, in this thread and what it becomes.
+/// Makes larger rings fail with `ENOMEM` in this thread, including after `exec`.
 fn forbid_rings_above(entry_count: u32) {
     filter_calls(&mut [
         statement(LOAD, 0, 0, 0),
@@ -47,7 +49,7 @@ fn forbid_rings_above(entry_count: u32) {
     ]);
 }
 
-/// Allows sockets of these families only, as `RestrictAddressFamilies=` of systemd.
+/// Allows only these socket families, like systemd's `RestrictAddressFamilies=`.
 fn allow_sockets(families: &[i32]) {
     let mut filter = vec![
         statement(LOAD, 0, 0, 0),
@@ -73,7 +75,7 @@ fn filter_calls(filter: &mut [sock_filter]) {
     }
 }
 
-/// The process that [`little_memory_for_rings`] starts.
+/// The child process of [`falls_back_when_ring_memory_is_low`].
 #[test]
 fn becomes_a_node_with_little_memory() {
     if let Ok(entry_count) = std::env::var(ENTRIES) {
@@ -104,7 +106,7 @@ fn little_memory_for_rings() {
     }
 }
 
-/// The unit lets a node find an address of its machine, which /route names.
+/// The systemd unit must let the node enumerate local addresses for `/route`.
 #[test]
 fn the_unit_allows_the_sockets_that_a_node_needs() {
     let unit = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/jindou.service"));
@@ -118,7 +120,7 @@ fn the_unit_allows_the_sockets_that_a_node_needs() {
         name => panic!("{name}"),
     };
     let families: Vec<i32> = families.unwrap().split_whitespace().map(number).collect();
-    // The filter stays with its thread.
+    // The filter applies only to this thread.
     let found = thread::spawn(move || {
         allow_sockets(&families);
         assert!(UdpSocket::bind("127.0.0.1:0").is_ok());
@@ -127,7 +129,7 @@ fn the_unit_allows_the_sockets_that_a_node_needs() {
     assert!(found.join().unwrap().unwrap() > 0);
 }
 
-/// Several nodes of few shards on one machine do not all run on its first CPU.
+/// Several small nodes on one machine must not all be pinned to its first CPU.
 #[test]
 fn a_node_with_a_part_of_the_machine_binds_no_shard_unless_told() {
     if allowed_cpus().unwrap().len() < 2 {
@@ -142,7 +144,7 @@ fn a_node_with_a_part_of_the_machine_binds_no_shard_unless_told() {
             Some((status.starts_with("Name:\tshard-0\n"), list.trim().to_owned()))
         };
         let tasks = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
-        // A thread that ends meanwhile has no status.
+        // A thread may exit before its status is read.
         let mut tasks = tasks.filter_map(|task| cpus(task.ok()?.file_name().to_str()?));
         let shard = tasks.find(|(is_shard, _)| *is_shard).unwrap();
         (shard.1, cpus(&node.pid().to_string()).unwrap().1)
@@ -153,7 +155,7 @@ fn a_node_with_a_part_of_the_machine_binds_no_shard_unless_told() {
     assert!(shard.parse::<usize>().is_ok(), "{shard}");
 }
 
-/// A plugin would keep them open, and could read them.
+/// A plugin could otherwise read inherited sockets and keep them open.
 #[test]
 fn no_socket_is_left_to_programs_that_the_node_starts() {
     let node = Node::start_with(&[("WK_SHARDS", "1")]);

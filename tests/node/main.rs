@@ -1,5 +1,5 @@
-//! Black-box tests of the built node: every test starts processes of its own and speaks only the
-//! public protocol to them. See `tests/README.md`.
+//! Black-box tests of the node binary. Each test starts its own processes and uses only public
+//! protocols. See `tests/README.md`.
 
 #![expect(
     clippy::unwrap_used,

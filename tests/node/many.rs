@@ -1,7 +1,7 @@
-//! Much of everything: a user with very many conversations, and a large store that data pages go through. What
-//! is answered is right, and the node stays small (G18).
+//! A user with many conversations, and manager searches over a large store. Results must be correct
+//! and memory bounded (G18).
 //!
-//! `JINDOU_CHANNELS` sets how many conversations, and how many channels of the store: 10000 is a long run.
+//! `JINDOU_CHANNELS` sets the number of conversations and channels; use 10000 for a long run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
@@ -16,13 +16,13 @@ use crate::support::client::Channel;
 use crate::support::node::Node;
 use crate::support::{alone, variable};
 
-/// Who has them all.
+/// The user that has all the conversations.
 const UID: &str = "ann";
-/// How many channels there are, if nothing is said.
+/// The default channel count.
 const CHANNELS: u64 = 1_000;
-/// The most memory that a node may have taken, in MiB. It has some 60 when it is idle.
+/// Peak memory limit in MiB. An idle node uses about 60.
 const MEMORY_MAX: u64 = 300;
-/// One in so many peers answers, twice.
+/// Every Nth peer replies twice.
 const ANSWERS: usize = 10;
 
 fn peer(n: usize) -> String {
@@ -90,7 +90,7 @@ fn many_conversations_of_a_user() {
     {
         assert!(seen(&sync(&api, mode)) == unread, "others than the unread ones");
     }
-    // A client that has everything gets what is new.
+    // A caught-up client gets only new messages.
     let known = all
         .iter()
         .map(|one| format!("{}:1:{}", one["channel_id"].as_str().unwrap(), one["last_msg_seq"]));
@@ -99,10 +99,10 @@ fn many_conversations_of_a_user() {
     api.send(&peer(7), &Channel::person(UID), "new", b"hello");
     let news = seen(&sync(&api, json!({"last_msg_seqs": known, "version": 1})));
     assert_eq!(news, BTreeMap::from([(peer(7), (2, 1, vec![2]))]));
-    // The newest message comes first, wherever its conversation was.
+    // A new message moves its conversation to the front.
     let first = sync(&api, json!({"page": 1, "page_size": 1}));
     assert_eq!(seen(&first).into_keys().collect::<Vec<_>>(), [peer(7)]);
-    // Pages have each of them once.
+    // Pagination returns each conversation exactly once.
     let mut paged = BTreeSet::new();
     for page in 1.. {
         let all = sync(&api, json!({"page": page, "page_size": 500}));
@@ -117,18 +117,18 @@ fn many_conversations_of_a_user() {
     check_memory(&node);
 }
 
-/// Messages of each channel.
+/// Messages per channel.
 const MESSAGES: usize = 10;
-/// Rows of a page.
+/// Rows per page.
 const LIMIT: usize = 1000;
 const WRITERS: usize = 8;
 
-/// The id of a message: the newest ones lie in different channels.
+/// A message ID. Consecutive IDs belong to different channels.
 fn id(channels: usize, channel: usize, place: usize) -> usize {
     1 + place * channels + channel
 }
 
-/// Writes histories as an import does.
+/// Populates histories through the import API.
 fn fill(api: &Api, channels: usize) {
     thread::scope(|scope| {
         for writer in 0..WRITERS {
@@ -153,7 +153,7 @@ fn fill(api: &Api, channels: usize) {
     });
 }
 
-/// The rows of a data page, which must lack nothing.
+/// Fetches a page of rows and asserts that it reports no errors.
 fn page(api: &Api, path: &str) -> Vec<Value> {
     let begun = Instant::now();
     let page = api.get(path);
@@ -209,7 +209,7 @@ fn data_pages_of_a_large_store() {
     check_memory(&node);
 }
 
-/// Looks at the most memory that the process has had.
+/// Asserts that the node's peak memory is within the limit.
 fn check_memory(node: &Node) {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
     let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();

@@ -1,4 +1,4 @@
-//! G6, 500 in flight: v2.2.5 reorders both what a connection sends and what it gets.
+//! G6 with 500 messages in flight. v2.2.5 reorders both sends and deliveries.
 
 use std::thread;
 

@@ -1,4 +1,4 @@
-//! The Debian package of the built node on a clean Debian: see `tests/guide/install.py`.
+//! Tests the Debian package on a clean Debian system. See `tests/guide/install.py`.
 
 use std::fs::File;
 use std::process::Command;
@@ -8,7 +8,7 @@ use crate::support::apt::apt_install;
 use crate::support::ports::Ports;
 use crate::support::program;
 
-/// What `install.py` ends with where no clean Debian can be made.
+/// The exit code of `install.py` when it cannot bootstrap Debian.
 const NO_DEBIAN: i32 = 77;
 
 #[test]

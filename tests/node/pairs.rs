@@ -1,4 +1,4 @@
-//! People who chat while something else goes on, and what they feel of it.
+//! Pairs of users that measure delivery latency during a disturbance.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -9,7 +9,7 @@ use crate::support::client::{Channel, Client};
 /// How often each pair sends a message.
 pub const PACE: Duration = Duration::from_millis(50);
 
-/// Two people, and how many messages they have exchanged.
+/// Two users and their message count.
 pub struct Pair {
     ann: Client,
     bob: Client,
@@ -21,7 +21,7 @@ impl Pair {
         Self { ann, bob, count: 0 }
     }
 
-    /// One message each [`PACE`], and from when it was due until it has arrived.
+    /// Sends one message per [`PACE`]. Returns the latencies from scheduled time to delivery.
     fn chat(&mut self, time: Duration) -> Vec<Duration> {
         let (begin, mut took) = (Instant::now(), Vec::new());
         while let Some(due) =
@@ -38,7 +38,7 @@ impl Pair {
     }
 }
 
-/// All pairs at once; the median and the 99th percentile.
+/// Runs all pairs concurrently and returns the p50 and p99 latency.
 pub fn chat(pairs: &mut [Pair], time: Duration) -> [Duration; 2] {
     let mut took: Vec<_> = thread::scope(|scope| {
         let chats: Vec<_> = pairs.iter_mut().map(|pair| scope.spawn(|| pair.chat(time))).collect();
@@ -48,7 +48,7 @@ pub fn chat(pairs: &mut [Pair], time: Duration) -> [Duration; 2] {
     [50, 99].map(|percent| took[(took.len() - 1) * percent / 100])
 }
 
-/// Says when it goes that what goes on beside them is over, also when a test fails meanwhile.
+/// Sets a stop flag when dropped, including during a panic.
 pub struct End<'a>(pub &'a AtomicBool);
 
 impl Drop for End<'_> {

@@ -1,4 +1,4 @@
-//! Charts of more than a day come from the Prometheus that is set.
+//! Charts that span more than a day are queried from the configured Prometheus.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -10,7 +10,7 @@ use crate::support::PATIENCE;
 use crate::support::http::{self, Reply};
 use crate::support::node::Node;
 
-/// Answers one question, and gives its path and form.
+/// Serves one request and returns its path and form body.
 fn answer(listener: &TcpListener, answer: &Value) -> (String, String) {
     let (socket, _) = listener.accept().unwrap();
     let mut reader = BufReader::new(&socket);
@@ -29,7 +29,7 @@ fn answer(listener: &TcpListener, answer: &Value) -> (String, String) {
     (path, String::from_utf8(form).unwrap())
 }
 
-/// The connections of three days.
+/// Requests three days of connection counts.
 fn ask(node: &Node) -> Reply {
     let login = br#"{"username":"guest","password":"guest"}"#;
     let reply = http::request(&node.manager(), "POST", "/manager/login", login).unwrap();
@@ -57,7 +57,7 @@ fn charts_of_days_come_from_prometheus_which_may_be_away() {
     assert_eq!(path, "/base/api/v1/query_range");
     assert!(form.contains("app_conn_count_total") && form.ends_with("&step=600"), "{form}");
 
-    // The listener has ended with its thread.
+    // The listener closed when its thread exited.
     let reply = ask(&node);
     assert_eq!(reply.status, 400);
     let told = reply.json()["msg"].as_str().unwrap().to_owned();

@@ -1,7 +1,8 @@
-//! Plugins run beside a node, speak v2.2.5's protocol, and can hurt nobody (docs/plugins.md).
+//! Plugins run as separate processes, use v2.2.5's protocol and cannot disrupt the node
+//! (docs/plugins.md).
 //!
-//! The plugin of these tests is this very program: a script in the plugins' folder starts it as
-//! [`the_plugin_of_these_tests`].
+//! The test binary doubles as the plugin: a script in the plugin directory runs
+//! [`test_plugin_main`].
 
 mod calling;
 mod failing;
@@ -23,7 +24,7 @@ use crate::webhooks::metrics;
 
 const NO: &str = "wk.test";
 
-/// The plugin. Only when it is started as one.
+/// The test plugin's entry point. Does nothing in a normal test run.
 #[test]
 fn the_plugin_of_these_tests() {
     if let Ok(socket) = std::env::var("JINDOU_TEST_PLUGIN") {
@@ -34,12 +35,12 @@ fn the_plugin_of_these_tests() {
 
 const ALL: &str = "Send,Route,PersistAfter,Receive";
 
-/// Puts the plugin into the folder of a node, as somebody who copies it.
+/// Installs the plugin by writing it to the node's plugin directory.
 fn install(node: &Node) -> PathBuf {
     install_with(node, ALL)
 }
 
-/// The same with some of its methods.
+/// Installs the plugin with only these methods.
 fn install_with(node: &Node, methods: &str) -> PathBuf {
     let program = std::env::current_exe().unwrap();
     let script = format!(
@@ -52,7 +53,7 @@ fn install_with(node: &Node, methods: &str) -> PathBuf {
     path
 }
 
-/// What `/plugins` says of the plugin, when that is so.
+/// Waits until the plugin's `/plugins` entry matches the predicate.
 fn wait_for(node: &Node, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
     eventually(what, || {
         let all = node.api().get("/plugins");
@@ -64,12 +65,12 @@ fn is_there(plugin: &Value) -> bool {
     plugin["status"] == 1
 }
 
-/// A node with a socket of its own for plugins.
+/// Starts a node with a private plugin socket.
 fn start() -> Node {
     start_with(&[("WK_AUTH_USERS", "op:secret:*")])
 }
 
-/// One that has the plugin, with some of its methods.
+/// Starts a node and installs the plugin with these methods.
 fn start_with_plugin(methods: &str) -> Node {
     let node = start();
     install_with(&node, methods);
@@ -86,12 +87,12 @@ fn start_with(settings: &[(&str, &str)]) -> Node {
     node
 }
 
-/// Has the plugin answer an HTTP request.
+/// Sends an HTTP request to the plugin.
 fn ask_plugin(node: &Node, path: &str) -> http::Reply {
     http::request(&node.api_address(), "GET", &format!("/plugins/{NO}{path}"), b"").unwrap()
 }
 
-/// Waits until clients' sends are judged: by then all shards know what the plugin wants.
+/// Waits until the plugin moderates sends, by which time all shards know its methods.
 fn wait_for_verdicts(node: &Node) {
     let (mut zoe, group) = (Client::connect(node, "zoe", Transport::Tcp), Channel::group("zoes"));
     node.api().group("zoes", &["zoe"]);
@@ -105,7 +106,7 @@ fn sandbox(node: &Node) -> PathBuf {
     node.data().join("plugins/plugindata").join(NO)
 }
 
-/// What the plugin has written down of the messages that it has heard of, the first time of each.
+/// The messages that the plugin has recorded, without duplicates.
 fn heard(node: &Node) -> Vec<String> {
     let heard = fs::read_to_string(sandbox(node).join("heard")).unwrap_or_default();
     let mut seen = BTreeSet::new();
@@ -116,7 +117,7 @@ fn pid_of_plugin(node: &Node) -> i32 {
     fs::read_to_string(sandbox(node).join("pid")).unwrap().parse().unwrap()
 }
 
-/// SIGKILL for the plugin.
+/// Sends SIGKILL to the plugin.
 fn kill_plugin(node: &Node) {
     kill(Pid::from_raw(pid_of_plugin(node)), Signal::SIGKILL).unwrap();
 }

@@ -1,4 +1,4 @@
-//! Programs in other languages that drive a node: how they are installed, and run.
+//! Installs and runs test clients written in other languages.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 
 use crate::support::node::Node;
 
-/// A path of the repository.
+/// Resolves a path relative to the repository root.
 pub fn repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-/// A folder for what a program needs, made by `install` unless it was made from the same `inputs`
-/// before. One installation at a time.
+/// Returns a dependency directory, running `install` unless it is cached for the same `inputs`.
+/// Installations are serialized.
 pub fn installed(name: &str, inputs: &[&Path], install: impl FnOnce(&Path)) -> PathBuf {
     static ONE: Mutex<()> = Mutex::new(());
     let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
@@ -50,7 +50,7 @@ pub fn done(command: &mut Command) {
     assert!(status.success(), "{command:?} ended with {status}");
 }
 
-/// A copy of these files of a folder beside the npm packages that their lock file names.
+/// Copies `files` to a cached directory and installs the npm packages in their lock file.
 pub fn npm(name: &str, folder: &Path, files: &[&str]) -> PathBuf {
     let paths: Vec<_> = files.iter().map(|name| folder.join(name)).collect();
     let inputs: Vec<_> = paths.iter().map(AsRef::as_ref).collect();
@@ -62,8 +62,8 @@ pub fn npm(name: &str, folder: &Path, files: &[&str]) -> PathBuf {
     })
 }
 
-/// Runs a program against a node that dies and comes back when it asks, until it has reported so many
-/// steps (`tests/sdk/README.md`).
+/// Runs a client process, killing and restarting the node at its request. It must report exactly
+/// `steps` steps (`tests/sdk/README.md`).
 pub fn converse(node: &mut Node, program: &mut Command, steps: usize, patience: Duration) {
     let mut child = program.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let (mut answers, said) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
@@ -74,7 +74,7 @@ pub fn converse(node: &mut Node, program: &mut Command, steps: usize, patience: 
         }
     });
     let (end, mut held) = (Instant::now() + patience, Vec::new());
-    // The lines end when the program does.
+    // The channel disconnects when the process exits.
     loop {
         match lines.recv_timeout(end.saturating_duration_since(Instant::now())) {
             Ok(line) if line == "ask: kill" => node.kill(),

@@ -1,5 +1,5 @@
-//! A receiver of webhooks that can be killed, in this process: its sockets end from one moment to
-//! the next. What counts is what it has answered with 200.
+//! An in-process mock webhook receiver that can be killed abruptly. An event counts as delivered
+//! once it gets a 200 response.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -13,20 +13,20 @@ use serde_json::Value;
 
 use crate::support::ports::Ports;
 
-/// A call that a receiver has answered.
+/// A request to which the receiver has responded.
 #[derive(Clone, Debug)]
 pub struct Call {
     pub event: String,
-    /// As it came.
+    /// The raw body.
     pub text: String,
     pub body: Value,
     /// Names in lower case.
     pub headers: HashMap<String, String>,
-    /// What it was answered with.
+    /// The response status.
     pub status: u16,
 }
 
-/// What a receiver was told, in order; a test waits for more.
+/// The received requests in order, with support for waiting.
 #[derive(Default)]
 pub struct Calls {
     list: Mutex<Vec<Call>>,
@@ -39,8 +39,8 @@ impl Calls {
         self.more.notify_all();
     }
 
-    /// Shows each call from the first on, and those that come, until `look` gives a value; `None` when
-    /// that takes longer than `patience`.
+    /// Passes every past and future request to `inspect` until it returns a value. Returns `None`
+    /// on timeout.
     pub fn follow<T>(
         &self,
         patience: Duration,
@@ -61,22 +61,22 @@ impl Calls {
     }
 }
 
-/// What a receiver says to a body.
+/// Builds a response body from a request body.
 type Says = Box<dyn Fn(&Value) -> String + Send + Sync>;
 
 #[derive(Default)]
 struct Shared {
     calls: Calls,
     says: RwLock<Option<Says>>,
-    /// What it answers with.
+    /// The default response status.
     status: AtomicU16,
-    /// And to these events.
+    /// Status overrides by event.
     by_event: Mutex<HashMap<String, u16>>,
 }
 
-/// The receiver, and what it has taken in all its lives.
+/// The receiver. Its request log survives restarts.
 pub struct Receiver {
-    /// The first is its own, in all its lives.
+    /// It listens on the first port, across restarts.
     ports: Ports,
     shared: Arc<Shared>,
     life: Option<Life>,
@@ -89,7 +89,7 @@ struct Life {
 }
 
 impl Receiver {
-    /// One on a free port.
+    /// Starts on a free port.
     pub fn start() -> Self {
         let ports = Ports::reserve();
         let listener = TcpListener::bind(ports.address(0)).unwrap();
@@ -99,12 +99,12 @@ impl Receiver {
         Self { ports, shared, life }
     }
 
-    /// Where it listens.
+    /// The webhook URL.
     pub fn url(&self) -> String {
         format!("http://{}/hook", self.ports.address(0))
     }
 
-    /// Its sockets end.
+    /// Closes all sockets.
     pub fn kill(&mut self) {
         let Some(life) = self.life.take() else { return };
         life.is_over.store(true, Ordering::SeqCst);
@@ -116,28 +116,28 @@ impl Receiver {
         life.accepting.join().unwrap();
     }
 
-    /// It is there again.
+    /// Listens again on the same port.
     pub fn restart(&mut self) {
         let listener = TcpListener::bind(self.ports.address(0)).unwrap();
         self.life = Some(Life::begin(listener, &self.shared));
     }
 
-    /// From now on it answers so.
+    /// Sets the default response status.
     pub fn answer(&self, status: u16) {
         self.shared.status.store(status, Ordering::SeqCst);
     }
 
-    /// From now on it answers this event so.
+    /// Sets the response status for one event.
     pub fn answer_to(&self, event: &str, status: u16) {
         self.shared.by_event.lock().unwrap().insert(event.to_owned(), status);
     }
 
-    /// From now on its answers have a body.
+    /// Sets the function that builds response bodies.
     pub fn say(&self, says: impl Fn(&Value) -> String + Send + Sync + 'static) {
         *self.shared.says.write().unwrap() = Some(Box::new(says));
     }
 
-    /// What it was told.
+    /// The received requests.
     pub fn calls(&self) -> &Calls {
         &self.shared.calls
     }
@@ -172,7 +172,7 @@ impl Life {
     }
 }
 
-/// One call. What it answers with 200 counts, unless it is killed first.
+/// Serves one request and records it, unless the receiver is killed first.
 fn serve(socket: &TcpStream, is_over: &AtomicBool, shared: &Shared) -> Option<()> {
     let mut reader = BufReader::new(socket);
     let mut line = String::new();
@@ -189,7 +189,7 @@ fn serve(socket: &TcpStream, is_over: &AtomicBool, shared: &Shared) -> Option<()
     reader.read_exact(&mut body).ok()?;
     let by_event = shared.by_event.lock().unwrap().get(&event).copied();
     let status = by_event.unwrap_or_else(|| shared.status.load(Ordering::SeqCst));
-    // A receiver that dies here has not taken it.
+    // A receiver killed at this point has not accepted the event.
     if is_over.load(Ordering::SeqCst) {
         return None;
     }

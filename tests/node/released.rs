@@ -1,6 +1,6 @@
-//! What a released build has stored opens whole. `released/` was written by commit 6365441: made by
-//! `JINDOU_MAKE_RELEASED=1 JINDOU_TEST_BINARY=<its jindou> cargo test --test node released`, and never
-//! again.
+//! Data written by a released build remains fully readable. Commit 6365441 wrote
+//! `tests/node/released/` with `JINDOU_MAKE_RELEASED=1 JINDOU_TEST_BINARY=<its jindou> cargo test
+//! --test node released`. Never regenerate it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ fn released() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/node/released")
 }
 
-/// Version control keeps no empty directories: fjall wants one for the tables of each keyspace.
+/// Git does not track empty directories, but fjall needs `tables` in each keyspace.
 fn add_tables(to: &Path) {
     if to.join("current").exists() {
         fs::create_dir_all(to.join("tables")).unwrap();
@@ -46,7 +46,7 @@ fn prepare(webhook: &str) -> Node {
 }
 
 fn payload(n: u32) -> Vec<u8> {
-    // Long ones lie in files of their own.
+    // Large payloads are stored in blob files.
     let size = if n.is_multiple_of(10) { 1_500 } else { 10 };
     format!("{n:0size$}").into_bytes()
 }
@@ -59,7 +59,7 @@ fn event(api: &Api, id: &str, kind: &str, payload: &Value) {
     api.post("/message/event", &body);
 }
 
-/// Fills a node whose webhook nobody answers, and keeps its data.
+/// Populates a node whose webhook receiver is down and saves its data directory.
 fn make() {
     let mut receiver = Receiver::start();
     receiver.kill();
@@ -72,7 +72,7 @@ fn make() {
         let to = if n <= 20 { group.clone() } else { Channel::person("bob") };
         api.send("ann", &to, &format!("no-{n}"), &payload(n));
         if n == 30 {
-            // Some of it lies in tables, the rest in journals.
+            // Restart, so that some data is in tables and the rest in journals.
             node.terminate();
             node.launch();
             node.wait_ready();
@@ -96,7 +96,7 @@ fn make() {
     cut_journals(&released());
 }
 
-/// fjall makes journals longer than what they hold.
+/// Removes the zeros that fjall preallocates in journals.
 fn cut_journals(path: &Path) {
     for entry in fs::read_dir(path).unwrap() {
         let path = entry.unwrap().path();
@@ -142,13 +142,13 @@ fn what_a_released_build_stored_opens_whole() {
     assert_eq!(BASE64_STANDARD.decode(text).unwrap(), WORDS.concat().into_bytes(), "{page}");
     let told = receiver.calls().follow(PATIENCE, |call| call.text.contains("no-1\"").then_some(()));
     assert!(told.is_some(), "the webhook that waited was forgotten");
-    // And it goes on.
+    // New writes still work.
     api.send("ann", &Channel::group("club"), "after", b"after");
     assert_eq!(payloads(&Channel::group("club"), "bob").last().unwrap(), b"after");
 }
 
-/// Boards without a battery begin in 1970. That release gave all messages of such a time ids of one moment, and wrote down
-/// nowhere how far it had come.
+/// Boards without a clock battery boot in 1970. The released build clamped such message IDs to one
+/// timestamp and persisted no high-water mark.
 #[test]
 fn message_ids_rise_after_the_upgrade_of_a_node_without_a_clock() {
     const MESSAGE_EPOCH: Duration = Duration::from_millis(1_288_834_974_657);

@@ -18,7 +18,7 @@ const SMALL: &[(&str, &str)] =
     &[("WK_SHARDS", "1"), ("WK_CLUSTER_SLOTCOUNT", "2"), ("WK_DRIVER", "io_uring")];
 const COUNT: u32 = 60;
 
-/// Runs `jindou data`; its exit code and output.
+/// Runs `jindou data` and returns its exit code and output.
 fn data(node: &Node, args: &[&str]) -> (i32, String) {
     let mut command = node.command();
     command.arg("data").args(args).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -41,7 +41,7 @@ fn files(root: &Path) -> BTreeMap<PathBuf, u32> {
     found
 }
 
-/// The same for the databases of a data directory.
+/// The checksums of the database files in a data directory.
 fn databases(root: &Path) -> BTreeMap<PathBuf, u32> {
     let mut found = files(root);
     found.retain(|path, _| {
@@ -50,7 +50,7 @@ fn databases(root: &Path) -> BTreeMap<PathBuf, u32> {
     found
 }
 
-/// The documented procedure. Returns what the repair announced.
+/// Follows the documented repair procedure and returns the dry-run output.
 pub(super) fn repair(node: &Node) -> String {
     let original = databases(&storage(node));
     let (code, text) = data(node, &["verify"]);
@@ -107,7 +107,7 @@ fn flip(path: &Path, place: impl FnOnce(&[u8]) -> usize) {
     fs::write(path, bytes).unwrap();
 }
 
-/// What is left when the announced messages are lost.
+/// The seqs that remain after the announced losses.
 fn announced_seqs(report: &str, count: u32) -> BTreeSet<u32> {
     let mut left: BTreeSet<u32> = (1..=count).collect();
     for line in report.lines().filter_map(|line| line.strip_prefix("lost: messages ")) {
@@ -255,7 +255,7 @@ fn a_repaired_cluster_member_starts_empty_and_copies_its_replicas() {
     assert_eq!(code, 0, "{text}");
     let wal = fs::File::options().write(true).open(storage(&node).join("log.0.wal")).unwrap();
     wal.set_len(8192).unwrap();
-    // The data shows it even without the node's settings.
+    // Cluster membership is detected from the data, even without the node's settings.
     let mut command = node.command();
     command.env_remove("WK_CLUSTER_INITNODES").args(["data", "repair", "--yes"]).status().unwrap();
     assert!(

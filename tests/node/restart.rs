@@ -1,7 +1,8 @@
-//! A node that was killed serves again, with all that it had, in little time.
+//! A killed node restarts quickly with all its data.
 //!
-//! `JINDOU_MESSAGES` sets how many messages are stored first: 20,000 in the everyday run; the promise
-//! (3 s for 1,000,000) is measured with `JINDOU_MESSAGES=1000000 cargo test --release --test node restart`.
+//! `JINDOU_MESSAGES` sets the number of stored messages (20,000 by default). Measure the target of
+//! 3 s for 1,000,000 with `JINDOU_MESSAGES=1000000 cargo test --release --test node
+//! durability::restart`.
 
 use std::thread;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! Every route of v2.2.5 is on its ports, and no body or query brings a node down.
+//! Every v2.2.5 route is served on the correct ports, and no body or query crashes the node.
 
 mod concurrent;
 
@@ -14,7 +14,7 @@ use crate::support::http::{self, Reply};
 use crate::support::node::Node;
 use crate::support::{PATIENCE, eventually};
 
-/// The API port's own.
+/// Routes on the API port only.
 const API: &[(&str, &str)] = &[
     ("GET", "/health"),
     ("GET", "/migrate/result"),
@@ -135,13 +135,13 @@ const BOTH: &[(&str, &str)] = &[
     ("GET", "/plugin/bind"),
     ("POST", "/plugin/unbind"),
     ("POST", "/plugin/uninstall"),
-    // Ours.
+    // Jindou extensions.
     ("POST", "/cluster/nodes/{node}/keep"),
     ("POST", "/cluster/nodes/{node}/remove"),
     ("POST", "/cluster/nodes/{node}/replace"),
 ];
 
-/// The manager port's own.
+/// Routes on the manager port only.
 const MANAGER: &[(&str, &str)] = &[
     ("GET", "/metrics"),
     ("GET", "/metrics/app"),
@@ -152,25 +152,25 @@ const MANAGER: &[(&str, &str)] = &[
     ("GET", "/web/cluster/nodes"),
 ];
 
-/// What answers 501: Go's profiles.
+/// Go's profiling routes, which return 501.
 const NOT_SERVED: &[&str] = &["/debug/pprof/"];
 
-/// Not on the manager port of v2.2.5 either: pages of the API port, and v2's only path for a log-in.
+/// Requests that neither port serves, as in v2.2.5.
 const NOWHERE: &[(&str, &str)] =
     &[("GET", "/"), ("GET", "/nope"), ("GET", "/manager/login"), ("PUT", "/channel")];
 
-/// A node with everything switched on.
+/// Starts a node with all optional routes enabled.
 fn node() -> Node {
     Node::start_with(&[
         ("WK_STRESS", "true"),
         ("WK_PPROFON", "true"),
         ("WK_AUTH_USERS", "admin:admin-pw:* guest:guest:[*:r]"),
-        // Those who are connected say nothing while all routes are called.
+        // Clients stay idle while all routes are exercised.
         ("WK_CONNIDLETIME", "1h"),
     ])
 }
 
-/// One request with a log-in's token. An error: no whole answer came.
+/// Sends a request with a bearer token. Fails if no complete response arrives.
 fn call(at: &str, token: &str, method: &str, path: &str, body: &[u8]) -> io::Result<Reply> {
     let head = format!(
         "{method} {path} HTTP/1.1\r\nHost: {at}\r\nConnection: close\r\n\
@@ -187,7 +187,7 @@ fn login(at: &str, name: &str, password: &str) -> String {
     reply.json()["token"].as_str().unwrap().to_owned()
 }
 
-/// A pattern with something at its names.
+/// Substitutes the path parameters of a route pattern.
 fn filled(pattern: &str, node: &str, slot: &str, channel: &str, kind: &str) -> String {
     pattern
         .replace("{node}", node)
@@ -225,7 +225,7 @@ fn every_route_of_v2_is_on_its_ports() {
     }
 }
 
-/// Large calls have a thread of their own, and the shard answers what they ask.
+/// Large requests are parsed on a separate thread, which queries the shard.
 #[test]
 fn a_large_call_is_answered_as_a_small_one_is() {
     let node = Node::start();
@@ -310,7 +310,7 @@ fn values() -> Vec<String> {
     values
 }
 
-/// Bodies that no caller of good will sends, and some that one might.
+/// Malformed and hostile bodies, plus some plausible ones.
 fn bodies() -> Vec<Vec<u8>> {
     let mut bodies: Vec<Vec<u8>> = [
         &b""[..],
@@ -350,7 +350,7 @@ fn bodies() -> Vec<Vec<u8>> {
         body.push('}');
         bodies.push(body.into_bytes());
     }
-    // Sound ids, so that what comes after the checks of ids is met too.
+    // Use valid IDs to reach the code after ID validation.
     for value in values() {
         let sound = r#""uid":"hu","login_uid":"hu","from_uid":"hu","channel_id":"hg""#;
         let mut body = format!("{{{sound},\"channel_type\":2,\"client_msg_no\":\"h\"");
@@ -364,7 +364,7 @@ fn bodies() -> Vec<Vec<u8>> {
     bodies
 }
 
-/// What may stand in a path or a query, escaped.
+/// URL-encoded values for path and query parameters.
 const PIECES: [&str; 14] = [
     "",
     "0",
@@ -382,7 +382,7 @@ const PIECES: [&str; 14] = [
     "%F0%9F%90%92",
 ];
 
-/// The paths of a route, with every piece at each of its names and in each parameter.
+/// Expands a route with every value in each path and query parameter.
 fn paths(pattern: &str) -> Vec<String> {
     let mut paths = Vec::new();
     for piece in PIECES.into_iter().chain([&*"9".repeat(6_000)]) {
@@ -399,7 +399,7 @@ fn paths(pattern: &str) -> Vec<String> {
         let pairs: Vec<String> =
             names.chain(more.split_whitespace()).map(|name| format!("{name}={piece}")).collect();
         paths.push(format!("{path}?{}", if short { pairs.join("&") } else { pairs[0].clone() }));
-        // A sound channel with a strange range.
+        // A valid channel with an unusual range.
         paths.push(format!(
             "{path}?channel_id=hg&channel_type=2&uid=hu&login_uid=hu&limit={piece}&node_id={piece}"
         ));
@@ -407,10 +407,10 @@ fn paths(pattern: &str) -> Vec<String> {
     paths
 }
 
-/// Strange answers by route and answer, each with how often and the first question.
+/// Unexpected responses by route and response, with their count and the first request.
 type Faults = BTreeMap<String, (usize, String)>;
 
-/// Notes an answer that a route must not give, or that there was none.
+/// Records an unexpected or missing response.
 fn judge(route: &str, asked: &str, answer: io::Result<Reply>, faults: &mut Faults) {
     let may_be_501 = NOT_SERVED.iter().any(|prefix| route.contains(prefix));
     let answer = match answer {
@@ -422,7 +422,7 @@ fn judge(route: &str, asked: &str, answer: io::Result<Reply>, faults: &mut Fault
     faults.entry(format!("{route}: {answer}")).or_insert_with(first).0 += 1;
 }
 
-/// Every POST route with every body, every GET route with every query, on a port.
+/// Sends every query to every route of a port, and every body to each non-GET route.
 fn harass(at: &str, token: &str, routes: &[(&str, &str)]) -> Faults {
     let mut faults = Faults::new();
     let bodies = bodies();
@@ -444,7 +444,7 @@ fn harass(at: &str, token: &str, routes: &[(&str, &str)]) -> Faults {
     faults
 }
 
-/// G17: a bad body or parameter gets a refusal, and the node goes on.
+/// G17: invalid bodies and parameters are rejected, and the node keeps serving.
 #[test]
 fn g17_hostile_bodies_and_queries_on_every_route() {
     let node = node();
@@ -474,7 +474,7 @@ fn g17_hostile_bodies_and_queries_on_every_route() {
     assert_eq!(seqs, [1, 2]);
 }
 
-/// The log names what stands open (G19), and no password, token or key.
+/// G19: the log warns about insecure settings and contains no password, token or key.
 #[test]
 fn g19_the_log_names_open_doors_and_no_secret() {
     let secrets = ["hush-password", "hush-manager-token", "hush-jwt-secret"];
@@ -512,7 +512,7 @@ fn g19_the_log_names_open_doors_and_no_secret() {
     assert!(!log.contains("hush") && !log.contains(&token), "{log}");
 }
 
-/// What one life of a node has signed, the next one takes; a forger's token it does not.
+/// A login token remains valid after a restart, but is invalid in another cluster.
 #[test]
 fn a_login_outlives_the_process_that_gave_it() {
     let mut node = Node::start();
@@ -531,7 +531,7 @@ fn a_login_outlives_the_process_that_gave_it() {
     assert_eq!(reply["error"], "Invalid token: the token's signature is invalid");
 }
 
-/// The log of a slot tells what kind of entries there are, and nothing that stands in them.
+/// The Raft log view shows entry kinds but not their contents.
 #[test]
 fn a_log_is_shown_without_its_contents() {
     let node = Node::start();

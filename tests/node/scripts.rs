@@ -1,4 +1,4 @@
-//! The scripts beside the product: linted, and their types checked.
+//! Lints and type-checks the Python scripts.
 
 use std::process::Command;
 

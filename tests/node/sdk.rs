@@ -1,4 +1,4 @@
-//! Published SDKs, unmodified, chat through the node: see `tests/sdk/README.md`.
+//! Runs unmodified published SDKs against the node. See `tests/sdk/README.md`.
 
 use std::process::Command;
 use std::time::Duration;
@@ -6,9 +6,9 @@ use std::time::Duration;
 use crate::programs::{converse, done, npm, python, repository};
 use crate::support::node::Node;
 
-/// How long a round trip may take, two connections lost and found again included.
+/// Includes two reconnects.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(240);
-/// Steps that a program must report, in `tests/sdk/README.md`.
+/// Steps that each client must report, listed in `tests/sdk/README.md`.
 pub const STEPS: usize = 11;
 
 #[test]
@@ -46,7 +46,7 @@ fn crate_wukong_easy_sdk_makes_its_round_trip() {
     round_trip("rs", &mut Command::new(target.join("debug/jindou-sdk-round-trip")));
 }
 
-/// Runs a program against a node with token auth on, which dies and comes back when it asks.
+/// Runs a client against a node with token authentication, restarting the node at its request.
 fn round_trip(run: &str, program: &mut Command) {
     let mut node = Node::start_with(&[("WK_TOKENAUTHON", "true")]);
     program

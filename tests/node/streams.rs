@@ -1,5 +1,5 @@
-//! A stream through the whole node: a back end appends a text word by word while the node is killed;
-//! what was answered is there, each word once, and whoever comes late reads what was so far.
+//! End-to-end streams: a backend appends deltas while the node is killed. Each acknowledged delta
+//! is stored exactly once, and late readers get the text so far.
 
 use std::sync::mpsc;
 use std::thread;
@@ -11,7 +11,7 @@ use crate::support::client::{Channel, Client, Event, Transport};
 use crate::support::node::Node;
 use crate::support::{alone, eventually};
 
-/// Words of one life of the node, and how many of them are not answered when it is killed.
+/// Deltas per restart, and how many may be unacknowledged at the kill.
 const WORDS: usize = 100;
 const IN_FLIGHT: usize = 10;
 const TRANSPORTS: [Transport; 3] = [Transport::Tcp, Transport::Json, Transport::Ws];
@@ -25,8 +25,8 @@ fn text(words: impl Iterator<Item = usize>) -> String {
     words.map(word).collect()
 }
 
-/// Appends to the stream of `bot` and `ann`; who appends is not said, as by back ends that rely on the
-/// node to know it. Asked again until it is answered.
+/// Appends to the stream from `bot` to `ann`, retrying until it succeeds. Omits `from_uid`, like
+/// backends that rely on the node to infer it.
 fn append(api: &Api, id: &str, kind: &str, payload: &Value) -> Value {
     let body = json!({
         "channel_id": "ann", "channel_type": 1, "client_msg_no": NUMBER,
@@ -52,7 +52,7 @@ fn stream_text(message: &Value) -> String {
     String::from_utf8(data).unwrap()
 }
 
-/// The next delta that comes to a client.
+/// Receives the client's next delta.
 fn delta(client: &mut Client) -> String {
     client.find("EVENT", |event| match event {
         Event::Stream { kind, data, .. } if kind == "stream.delta" => {

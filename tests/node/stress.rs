@@ -1,4 +1,4 @@
-//! Load tests as the manager's page makes them, with a tester of ours in a process of its own.
+//! Runs the manager's stress test against a `jindou bench tester` process.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::support::node::Node;
 use crate::support::{eventually, http, program};
 
-/// Ends with the test.
+/// A tester process, killed on drop.
 struct Tester {
     child: Child,
     address: String,

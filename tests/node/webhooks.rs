@@ -1,7 +1,7 @@
-//! Webhooks reach their receiver whatever dies meanwhile: every acknowledged message is told at
-//! least once (decision 0013).
+//! Every acknowledged message reaches the webhook receiver at least once, despite node and receiver
+//! crashes (decision 0013).
 //!
-//! `JINDOU_ROUNDS` sets how often node and receiver are killed (4 in the everyday run).
+//! `JINDOU_ROUNDS` sets the number of kills (4 by default).
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Mutex;
@@ -21,12 +21,12 @@ use crate::support::node::Node;
 use crate::support::nodes::Nodes;
 use crate::support::{Dice, PATIENCE, alone, eventually, variable};
 
-/// Writers, each of a group of its own.
+/// Each writer has its own group.
 const WRITERS: u64 = 4;
-/// A receiver that was away is tried again after at most so long.
+/// The longest retry backoff for an unreachable receiver.
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
-/// How long a writer waits for an answer before it asks another node.
+/// Timeout before a writer tries another node.
 const GIVE_UP: Duration = Duration::from_secs(3);
 
 impl Nodes {
@@ -35,14 +35,14 @@ impl Nodes {
         Api::new(doors[place % doors.len()].http.clone())
     }
 
-    /// Whether it was acknowledged soon.
+    /// Returns whether the send was acknowledged within the timeout.
     fn send(&self, place: usize, group: &str, number: &str) -> bool {
         let body = json!({"header": {"red_dot": 1}, "from_uid": "ann", "channel_id": group,
             "channel_type": 2, "client_msg_no": number, "payload": "aGk="});
         self.api(place).within(GIVE_UP).ask("/message/send", &body).is_ok()
     }
 
-    /// A metric over all shards of all nodes.
+    /// Sums a metric over all shards of all nodes.
     fn sum(&self, name: &str) -> u64 {
         self.iter().map(|node| sum(&metrics(&node), name)).sum()
     }
@@ -106,7 +106,7 @@ fn survive(mut dice: Dice, node_count: usize) {
                 thread::sleep(Duration::from_millis(dice.between(0, 700)));
             }
             let victim = dice.between(0, node_count as u64) as usize;
-            // The others take over.
+            // Allow time for failover.
             let away = if node_count > 1 { dice.between(500, 2_000) } else { 0 };
             nodes.restart(victim, Duration::from_millis(away));
             if round % 2 == 1 {
@@ -114,7 +114,7 @@ fn survive(mut dice: Dice, node_count: usize) {
                 receiver.restart();
             }
         }
-        // However short the moments were in which a node served.
+        // Require some traffic even if the nodes were up only briefly.
         eventually("some acknowledgements", || (acked.lock().unwrap().len() > 50).then_some(()));
         is_over.store(true, Ordering::SeqCst);
     });
@@ -139,7 +139,7 @@ fn survive(mut dice: Dice, node_count: usize) {
     let (count, left) = (acked.len(), (untold.len(), unpushed.len()));
     assert!(all.is_some(), "never told: (notify, offline) = {left:?} of {count}");
     println!("{count} acknowledged, {told} told");
-    // What was taken leaves the outbox.
+    // Delivered events leave the outbox.
     eventually("an empty outbox", || (nodes.sum("jindou_notices{") == 0).then_some(()));
 }
 
@@ -148,7 +148,7 @@ pub fn metrics(node: &Node) -> String {
     reply.text()
 }
 
-/// The same over the shards of one.
+/// Sums a metric over the shards of one node.
 fn sum(metrics: &str, name: &str) -> u64 {
     let lines = metrics.lines().filter(|line| line.starts_with(name));
     lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
@@ -167,7 +167,7 @@ fn a_receiver_that_is_away_slows_nobody_and_gets_everything_when_it_is_back() {
     let nodes = Nodes::start(1, &environment);
     let group = nodes.api(0).group("g", &["ann", "bob"]);
     receiver.kill();
-    // Far more than are under way at once, and none waits for the receiver.
+    // Far more events than can be in flight. No send waits for the receiver.
     for n in 0..700 {
         nodes.api(0).send("ann", &group, &format!("n-{n}"), b"hi");
     }
@@ -182,7 +182,7 @@ fn a_receiver_that_is_away_slows_nobody_and_gets_everything_when_it_is_back() {
         if call.status == 200 {
             for message in call.body.as_array().unwrap() {
                 let seq = message["message_seq"].as_u64().unwrap();
-                // A call whose answer came too late is made again.
+                // A request that timed out is retried, so skip duplicates.
                 if seqs.last().is_none_or(|last| seq > *last) {
                     seqs.push(seq);
                 }
@@ -197,12 +197,13 @@ fn a_receiver_that_is_away_slows_nobody_and_gets_everything_when_it_is_back() {
     assert!(!nodes.node(0).log().contains("hush"));
 }
 
-/// Messages of one channel: more than a slot has under way.
+/// More messages than one Raft group keeps in flight.
 const MANY: usize = 700;
-/// Calls of msg.offline at a time.
+/// Concurrent `msg.offline` requests.
 const CALLS: usize = 16;
 
-/// Sends many messages to a receiver that answers so, and waits until it has taken all of this event.
+/// Sends many messages and waits until a receiver with these response statuses has all `expected`
+/// events.
 fn take_all_of(wanted: &str, answers: &[(&str, u16)]) -> Receiver {
     let receiver = Receiver::start();
     for (event, status) in answers {
@@ -234,7 +235,7 @@ fn take_all_of(wanted: &str, answers: &[(&str, u16)]) -> Receiver {
 #[test]
 fn a_receiver_that_knows_only_stored_messages_hears_of_all() {
     let receiver = take_all_of("msg.notify", &[("msg.offline", 400), ("user.onlinestatus", 404)]);
-    // A phone that rings, and an answer that says otherwise: not again and again.
+    // The receiver may have sent a push despite its error status, so retries must be limited.
     let mut rings = HashMap::<String, usize>::new();
     receiver.calls().follow(Duration::ZERO, |call| {
         if call.event == "msg.offline" {
@@ -260,7 +261,7 @@ fn any_status_of_success_is_an_answer() {
         }
         None::<()>
     });
-    // A machine that stands still makes the answers late to those under way.
+    // A stalled machine can time out the requests in flight.
     assert!(again.len() <= CALLS, "told twice: {again:?}");
 }
 
@@ -275,7 +276,7 @@ fn a_receiver_of_grpc_is_told_instead_and_again_what_it_has_not_taken() {
     ];
     let nodes = Nodes::start(1, &environment);
     let group = nodes.api(0).group("g", &["ann", "bob"]);
-    // Larger than a window of HTTP/2.
+    // Larger than the HTTP/2 flow-control window.
     let payload = "aGkh".repeat(50_000);
     let body = json!({"from_uid": "ann", "channel_id": "g", "channel_type": 2,
         "client_msg_no": "large", "payload": payload});
@@ -355,7 +356,7 @@ fn a_node_that_stops_tells_what_a_phone_in_a_tunnel_has_not_acknowledged() {
     assert_eq!(told, Some(("1".to_owned(), json!(["bob"]))));
 }
 
-/// As a receiver checks it.
+/// Computes the signature as a receiver would.
 pub fn signature(secret: &str, call: &Call) -> String {
     let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).unwrap();
     mac.update(format!("{}.{}", call.headers["x-jindou-timestamp"], call.text).as_bytes());

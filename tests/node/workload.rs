@@ -1,5 +1,5 @@
-//! Writers that send over every door, lose their connection, and send again what stayed unknown;
-//! readers that listen. What they did and saw becomes a [`History`].
+//! The crash-test workload. Writers use every transport, reconnect, and retry sends with unknown
+//! outcomes while readers receive. Their operations are recorded in a [`History`].
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,10 +18,10 @@ use crate::support::node::Node;
 use crate::support::{Dice, PATIENCE, eventually};
 use jindou_history::{Attempt, History, Outcome, Push, Read, assert_holds};
 
-/// SENDs of one connection on their way at a time.
+/// SENDs in flight per connection.
 const WINDOW: usize = 16;
 
-/// Who chats: writers `w0`.. in one group, and each with the person `peer`.
+/// Writers `w0`, `w1`, … send to one group and to the user `peer`.
 pub struct World {
     api: Api,
     group: Channel,
@@ -32,21 +32,21 @@ pub struct World {
     /// SENDs acknowledged so far.
     acked: AtomicU64,
     stop: AtomicBool,
-    /// Whether somebody reads all channels: then few messages are added, or it would not end.
+    /// Set while all channels are read. Writers slow down so that the read can finish.
     reading: AtomicBool,
     history: Mutex<History>,
-    /// The node's doors; written while it is dead.
+    /// Write-locked while the node is down.
     node: Arc<RwLock<Node>>,
 }
 
-/// How a writer sends.
+/// The interface through which a writer sends.
 #[derive(Clone, Copy, Debug)]
 pub enum Door {
     Client(Transport),
     Http,
 }
 
-/// A message that a writer wants to be taken.
+/// A message awaiting acknowledgement.
 #[derive(Clone)]
 struct Wish {
     channel: Channel,
@@ -55,7 +55,7 @@ struct Wish {
 }
 
 impl World {
-    /// Makes the group, in a node that serves.
+    /// Creates the group on a running node.
     pub fn new(node: Arc<RwLock<Node>>, doors: &[Door]) -> Arc<Self> {
         let api = node.read().unwrap().api();
         let name = |(i, door): (usize, &Door)| (format!("w{i}"), *door);
@@ -94,7 +94,7 @@ impl World {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// One name for a channel, whoever looks at it.
+    /// The canonical name of a channel, the same for all its users.
     fn name(&self, uid: &str, channel: &Channel) -> String {
         if channel.kind != PERSON {
             return channel.id.clone();
@@ -118,7 +118,7 @@ impl World {
         threads
     }
 
-    /// Waits until so many more SENDs have been acknowledged.
+    /// Waits for `count` more acknowledgements.
     pub fn wait_for_acks(&self, count: u64) {
         let goal = self.acked.load(Ordering::Relaxed) + count;
         eventually("enough SENDACKs", || {
@@ -126,7 +126,7 @@ impl World {
         });
     }
 
-    /// Lets writers finish what they have begun, readers too; waits for all of them.
+    /// Lets writers and readers finish their outstanding work and joins them.
     pub fn settle(&self, threads: Vec<JoinHandle<()>>) {
         self.stop.store(true, Ordering::Relaxed);
         for thread in threads {
@@ -134,7 +134,7 @@ impl World {
         }
     }
 
-    /// Reads every channel, as its reader.
+    /// Reads the history of every channel as its recipient.
     pub fn read(&self) {
         self.reading.store(true, Ordering::Relaxed);
         self.read_one("reader", &self.group);
@@ -159,12 +159,12 @@ impl World {
         self.history.lock().unwrap().reads.push(read);
     }
 
-    /// What was done and seen so far.
+    /// The history recorded so far.
     pub fn history(&self) -> History {
         self.history.lock().unwrap().clone()
     }
 
-    /// A session, as soon as the node grants one; `None` when the run is over.
+    /// Retries the login until it succeeds. Returns `None` once the run is stopping.
     fn session(&self, uid: &str, transport: Transport) -> Option<Client> {
         let mut login = Login::new(uid, transport);
         login.device_id = format!("{uid}-{transport:?}");
@@ -212,10 +212,10 @@ impl World {
     }
 }
 
-/// G1 to G7 over so many kills at random moments. `lose` takes from a dead node what the disk
-/// would lose with it.
+/// Checks G1 to G7 across `rounds` kills at random times. `after_kill` can simulate data loss on
+/// the stopped node.
 pub fn survive(mut dice: Dice, node: Node, rounds: u64, lose: impl Fn(&Node)) {
-    // Two of the binary doors each, so that connections race.
+    // Two writers per binary transport, so that connections race.
     let doors = [
         Door::Client(Transport::Tcp),
         Door::Client(Transport::Tcp),
@@ -228,7 +228,7 @@ pub fn survive(mut dice: Dice, node: Node, rounds: u64, lose: impl Fn(&Node)) {
     let world = World::new(Arc::clone(&node), &doors);
     let threads = world.run(|| dice.fork());
     for round in 1..=rounds {
-        // So many more acknowledged messages, and some microseconds, later.
+        // Wait for a random number of acknowledgements and then a random delay.
         world.wait_for_acks(dice.between(100, 2000));
         thread::sleep(Duration::from_micros(dice.between(0, 20_000)));
         {
@@ -248,13 +248,12 @@ pub fn survive(mut dice: Dice, node: Node, rounds: u64, lose: impl Fn(&Node)) {
     assert_holds(&history);
 }
 
-/// One writer.
 struct Write<'a> {
     world: &'a World,
     uid: &'a str,
     dice: ChaCha8Rng,
     count: u64,
-    /// Sent, not known to be taken: sent again, in this order, before anything new (G4).
+    /// Sends with an unknown outcome, retried in order before any new message (G4).
     unknown: VecDeque<Wish>,
 }
 
@@ -312,7 +311,7 @@ impl<'a> Write<'a> {
         self.world.history.lock().unwrap().attempts.push(attempt);
     }
 
-    /// Sends until the connection is lost or the run is over, with a window of sends on their way.
+    /// Keeps a window of sends in flight until the connection is lost or the run ends.
     fn run_session(&mut self, mut client: Client) {
         let (connection, mut place) = (self.world.connection(), 0);
         let mut flying: VecDeque<(u32, Wish, Attempt)> = VecDeque::new();
@@ -368,7 +367,7 @@ impl<'a> Write<'a> {
         self.unknown.append(&mut again);
     }
 
-    /// Sends over HTTP, one after the other, and again until it is answered.
+    /// Sends sequentially over HTTP, retrying each message until it succeeds.
     fn run_http(&mut self) {
         while !self.world.stopping() {
             let wish = self.wish();

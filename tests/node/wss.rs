@@ -1,5 +1,5 @@
-//! Clients over WebSocket with TLS: a published SDK, the certificate's life, and who is hostile before
-//! a handshake is over. How TLS itself behaves on sockets: `net/tests/tls_clients.rs`.
+//! Client TLS: a published SDK, certificate reloads and hostile handshakes. Socket-level tests are
+//! in `net/tests/tls_clients.rs`.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -22,7 +22,7 @@ use crate::support::node::Node;
 use crate::support::socket::through_signals;
 use crate::support::{Dice, PATIENCE, alone, eventually, open_files};
 
-/// A CA and the files of a server on loopback.
+/// A test CA and the certificate files of a loopback server.
 pub(crate) struct Files {
     authority: CertifiedIssuer<'static, KeyPair>,
     folder: tempfile::TempDir,
@@ -31,7 +31,7 @@ pub(crate) struct Files {
 impl Files {
     pub(crate) fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
-        // OpenSSL takes a certificate whose issuer has the same name for its own issuer.
+        // OpenSSL treats a certificate as self-signed if its subject equals its issuer.
         params.distinguished_name.push(DnType::CommonName, "authority");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
@@ -49,7 +49,7 @@ impl Files {
         self.path("ca.crt")
     }
 
-    /// A new certificate; gives it.
+    /// Issues, writes and returns a new certificate.
     fn write(&self) -> CertificateDer<'static> {
         let params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
         let key = KeyPair::generate().unwrap();
@@ -59,7 +59,7 @@ impl Files {
         certificate.der().clone()
     }
 
-    /// A node with these files that was not started.
+    /// Prepares a node with these files without starting it.
     fn node(&self, environment: &[(&str, &str)]) -> Node {
         let mut node = Node::prepare(environment);
         let address = format!("wss://{}", node.wss());
@@ -69,7 +69,7 @@ impl Files {
         node
     }
 
-    /// Shakes hands, and tells what certificate the node shows.
+    /// Connects to the WSS port and returns the stream and the node's certificate.
     fn shown(
         &self,
         node: &Node,
@@ -77,7 +77,7 @@ impl Files {
         self.shown_at(&node.wss())
     }
 
-    /// The same at another address.
+    /// Like [`Self::handshake`], for any address.
     fn shown_at(
         &self,
         address: &str,
@@ -105,7 +105,7 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// Each client port, the certificate's change included.
+/// Covers every client port and certificate reload.
 #[test]
 fn clients_over_tcp_speak_tls_with_the_node_itself() {
     let files = Files::new();
@@ -123,12 +123,12 @@ fn clients_over_tcp_speak_tls_with_the_node_itself() {
     let answer: serde_json::Value = serde_json::from_slice(&answer[..size]).unwrap();
     assert_eq!(answer["result"]["reasonCode"], 1, "{answer}");
     assert_eq!(files.shown_at(&node.ws()).1, before);
-    // Who speaks without is no client.
+    // Plaintext clients are rejected.
     let mut plain = TcpStream::connect(node.tcp()).unwrap();
     plain.set_read_timeout(Some(PATIENCE)).unwrap();
     plain.write_all(br#"{"method":"connect","id":"c","params":{"uid":"bob"}}"#).unwrap();
     let mut heard = Vec::new();
-    // A reset is an end, too.
+    // A reset also counts as a close.
     let _ = plain.read_to_end(&mut heard);
     assert!(!heard.starts_with(b"{"), "{heard:?}");
     let after = files.write();
@@ -168,7 +168,7 @@ fn a_certificate_is_read_again_and_a_bad_one_is_refused() {
     assert_ne!(first, second);
     node.signal(Signal::SIGHUP);
     eventually("the new certificate", || (files.shown(&node).1 == second).then_some(()));
-    // The connection that was open speaks on under the old one.
+    // The existing connection keeps working with the old certificate.
     open.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
     let mut answer = [0; 12];
     open.read_exact(&mut answer).unwrap();
@@ -189,7 +189,7 @@ fn a_certificate_is_read_again_and_a_bad_one_is_refused() {
     assert!(log.contains(&wanted), "{log}");
 }
 
-/// Silent handshakes, garbage, and those that go on byte by byte: nobody else notices.
+/// Silent, incomplete and garbage handshakes do not affect other clients.
 #[test]
 fn who_is_hostile_before_a_handshake_is_over_harms_nobody() {
     const SILENT: usize = 2500;
@@ -215,7 +215,7 @@ fn who_is_hostile_before_a_handshake_is_over_harms_nobody() {
         let mut socket = TcpStream::connect(node.wss()).unwrap();
         let size = dice.between(0, 600) as usize;
         let mut bytes = dice.bytes(size);
-        // Half of them begin as a handshake does, and promise more than they bring.
+        // Half start like a handshake but declare more bytes than they send.
         if place % 2 == 0 {
             bytes.splice(0..0, [0x16, 3, 1, 0x3f, 0xff, 1, 0, 0x3f, 0xfb]);
         }

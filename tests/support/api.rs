@@ -1,4 +1,4 @@
-//! What a business back end asks of the HTTP API.
+//! A client for the backend HTTP API.
 
 use std::io;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::client::{Channel, GROUP};
 use super::http::{self, Reply};
 use super::{PATIENCE, eventually};
 
-/// Messages asked for per page of history.
+/// The page size for history requests.
 const PAGE: usize = 5000;
 
 /// The API of one node.
@@ -28,7 +28,7 @@ impl Api {
         Self { address, patience: PATIENCE }
     }
 
-    /// The same, but a request that takes longer counts as unanswered.
+    /// Sets the request timeout.
     pub fn within(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
@@ -49,14 +49,14 @@ impl Api {
         answered(http::request_within(self.patience, &self.address, "GET", path, b"")?)
     }
 
-    /// A POST that must be answered with 200.
+    /// A POST that must return 200.
     pub fn post(&self, path: &str, body: &Value) -> Value {
         let reply = self.try_post(path, body).unwrap_or_else(|e| panic!("{path}: {e}"));
         assert_eq!(reply.status, 200, "{path} {body}: {}", reply.text());
         reply.json()
     }
 
-    /// A POST that is retried after 429 and 503, and must otherwise be answered with 200.
+    /// A POST that is retried after 429 and 503, and must otherwise return 200.
     pub fn post_with_retries(&self, path: &str, body: &Value) {
         let reply = eventually(&format!("admission of {path}"), || {
             let reply = self.try_post(path, body).unwrap_or_else(|e| panic!("{path}: {e}"));
@@ -65,14 +65,14 @@ impl Api {
         assert_eq!(reply.status, 200, "{path} {body}: {}", reply.text());
     }
 
-    /// A GET that must be answered with 200.
+    /// A GET that must return 200.
     pub fn get(&self, path: &str) -> Value {
         let reply = http::request(&self.address, "GET", path, b"").unwrap();
         assert_eq!(reply.status, 200, "{path}: {}", reply.text());
         reply.json()
     }
 
-    /// Makes a group.
+    /// Creates a group channel.
     pub fn group(&self, id: &str, members: &[&str]) -> Channel {
         let body = json!({"channel_id": id, "channel_type": GROUP, "subscribers": members});
         self.post("/channel", &body);
@@ -85,7 +85,7 @@ impl Api {
         self.post("/user/token", &body);
     }
 
-    /// `POST /message/send`; the message's id.
+    /// Calls `POST /message/send` and returns the message ID.
     pub fn send(&self, from: &str, to: &Channel, client_msg_no: &str, payload: &[u8]) -> i64 {
         let reply = self.post("/message/send", &Self::message(from, to, client_msg_no, payload));
         reply["data"]["message_id"].as_i64().unwrap()
@@ -100,7 +100,7 @@ impl Api {
         })
     }
 
-    /// All of a channel as `reader` sees it, from seq `start`.
+    /// A channel's history as seen by `reader`, from seq `start`.
     pub fn try_history(&self, reader: &str, of: &Channel, start: u32) -> io::Result<Vec<Stored>> {
         let (mut out, mut start) = (Vec::new(), start.max(1));
         loop {
@@ -119,13 +119,13 @@ impl Api {
         }
     }
 
-    /// All of a channel as `reader` sees it, from seq `start`; it must be answered.
+    /// Like [`Self::try_history`], but panics on error.
     pub fn history_from(&self, reader: &str, channel: &Channel, start: u32) -> Vec<Stored> {
         self.try_history(reader, channel, start)
             .unwrap_or_else(|e| panic!("history of {channel:?}: {e}"))
     }
 
-    /// All of a channel as `reader` sees it.
+    /// A channel's whole history as seen by `reader`.
     pub fn history(&self, reader: &str, channel: &Channel) -> Vec<Stored> {
         self.history_from(reader, channel, 1)
     }
@@ -137,7 +137,7 @@ impl Api {
         all.find(|one| one["channel_id"] == channel).cloned()
     }
 
-    /// Ids of the connections of `uid`.
+    /// The connection IDs of `uid`.
     pub fn connections(&self, uid: &str) -> Vec<i64> {
         let all = self.get(&format!("/connz?limit=1000&uid={uid}"));
         let all = all["connections"].as_array().unwrap();

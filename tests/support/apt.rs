@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// For how long a fresh machine's own updates may hold apt's locks.
+/// How long a fresh machine's automatic updates may hold apt's locks.
 const APT_MAX: Duration = Duration::from_secs(600);
 
 /// Installs Debian packages, where that is possible. One installation at a time.

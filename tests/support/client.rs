@@ -1,5 +1,5 @@
-//! A chat client that blocks: binary over TCP or WebSocket, JSON-RPC over either. A thread reads
-//! and acknowledges; what came waits in order until a test takes it.
+//! A blocking chat client for the binary protocol and JSON-RPC, over TCP or WebSocket. A background
+//! thread reads, acknowledges and queues events in order.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,17 +20,17 @@ use super::listener::Listener;
 use super::node::Node;
 use super::socket::{self, Reader, Writer};
 
-/// Channel type of a chat of two.
+/// The channel type of a person channel.
 pub const PERSON: u8 = 1;
 /// Channel type of a group.
 pub const GROUP: u8 = 2;
-/// Reason code of what was accepted.
+/// Reason code for success.
 pub const SUCCESS: u8 = 1;
 /// Reason code of a retryable rejection.
 pub const RATE_LIMITED: u8 = 22;
 /// Reason code of a rejection for lack of disk space.
 pub const DISK_FULL: u8 = 31;
-/// Flags of what people write.
+/// The flags of an ordinary chat message.
 const RED_DOT: Flags = Flags { no_persist: false, red_dot: true, sync_once: false, dup: false };
 
 /// A channel as one user names it.
@@ -52,7 +52,7 @@ impl Channel {
     }
 }
 
-/// How a client speaks.
+/// A client's protocol and transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
     /// Binary over TCP.
@@ -66,7 +66,7 @@ pub enum Transport {
 }
 
 impl Transport {
-    /// Every way to speak.
+    /// All transports.
     pub const ALL: [Self; 4] = [Self::Tcp, Self::Ws, Self::Json, Self::JsonTcp];
 
     fn is_json(self) -> bool {
@@ -74,7 +74,7 @@ impl Transport {
     }
 }
 
-/// What a CONNECT says.
+/// The parameters of a CONNECT.
 #[derive(Clone, Debug)]
 pub struct Login {
     pub uid: String,
@@ -83,11 +83,11 @@ pub struct Login {
     pub device_flag: u8,
     pub version: u8,
     pub transport: Transport,
-    /// In place of a fresh key.
+    /// Overrides the generated key.
     pub client_key: Option<String>,
-    /// Answer every RECV with RECVACK.
+    /// Whether to send a RECVACK for every RECV.
     pub recvack: bool,
-    /// How long the connection and CONNACK may take.
+    /// Timeout for connecting and for the CONNACK.
     pub patience: Duration,
 }
 
@@ -138,14 +138,14 @@ impl Login {
     }
 }
 
-/// Why there is no session.
+/// A failed login.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// A CONNACK (or a JSON-RPC error) with this reason, and then the close.
     Reason(u8),
-    /// The connection was closed, or never opened, without an answer.
+    /// The connection failed or closed without a response.
     Closed,
-    /// Nothing came within the patience of the login.
+    /// No response arrived within the login timeout.
     Silence,
 }
 
@@ -169,7 +169,7 @@ pub struct Received {
     pub payload: Vec<u8>,
 }
 
-/// What came to a client.
+/// An event received by a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Connack {
@@ -189,7 +189,7 @@ pub enum Event {
         reason: u8,
         text: String,
     },
-    /// Something that no server may say, or that this client cannot read.
+    /// A protocol violation, or data that this client cannot decode.
     Garbage(String),
     Closed,
 }
@@ -198,7 +198,7 @@ pub enum Event {
 pub struct Client {
     writer: Arc<Writer>,
     events: Receiver<(Instant, Event)>,
-    /// Came, passed over, and still to be taken.
+    /// Events skipped by [`Self::find`] and not yet consumed.
     passed: VecDeque<(Instant, Event)>,
     cipher: Option<Cipher>,
     login: Login,
@@ -206,18 +206,18 @@ pub struct Client {
 }
 
 impl Client {
-    /// A session that must be granted.
+    /// Logs in, and panics on failure.
     pub fn connect(node: &Node, uid: &str, transport: Transport) -> Self {
         Self::login(node, &Login::new(uid, transport))
             .unwrap_or_else(|refusal| panic!("CONNECT of {uid}: {refusal:?}"))
     }
 
-    /// A session, or why there is none.
+    /// Logs in to a node.
     pub fn login(node: &Node, login: &Login) -> Result<Self, Refusal> {
         Self::login_at(&node.tcp(), &node.ws(), login)
     }
 
-    /// A session at one of these two addresses, or why there is none.
+    /// Logs in at the TCP or WebSocket address, depending on the transport.
     pub fn login_at(tcp: &str, ws: &str, login: &Login) -> Result<Self, Refusal> {
         let opened = match login.transport {
             Transport::Tcp | Transport::JsonTcp => socket::tcp(tcp, login.patience),
@@ -241,7 +241,7 @@ impl Client {
         Self::greeted(writer, reader, login, key)
     }
 
-    /// A session on a connection whose CONNECT has been written.
+    /// Completes a login whose CONNECT has been written.
     pub fn greeted(
         writer: Writer,
         reader: Reader,
@@ -287,12 +287,12 @@ impl Client {
         &self.login.uid
     }
 
-    /// A SEND as this session writes it, with the client_seq that its SENDACK will carry.
+    /// Encodes a SEND. Also returns the client_seq that its SENDACK will carry.
     pub fn frame(&self, to: &Channel, client_msg_no: &str, payload: &[u8]) -> (u32, Vec<u8>) {
         self.flagged(RED_DOT, to, client_msg_no, payload)
     }
 
-    /// The same with other flags.
+    /// Like [`Self::frame`], with custom flags.
     pub fn flagged(
         &self,
         flags: Flags,
@@ -325,7 +325,7 @@ impl Client {
         wire
     }
 
-    /// A binary SEND with this wire form of a payload, whatever it is, under a right key.
+    /// Encodes a binary SEND with an arbitrary wire payload and a valid message key.
     pub fn frame_of_wire(
         &self,
         client_seq: u32,
@@ -360,14 +360,14 @@ impl Client {
         out
     }
 
-    /// Writes a SEND; the client_seq that its SENDACK will carry.
+    /// Writes a SEND and returns the client_seq that its SENDACK will carry.
     pub fn send(&self, to: &Channel, client_msg_no: &str, payload: &[u8]) -> io::Result<u32> {
         let (client_seq, frame) = self.frame(to, client_msg_no, payload);
         self.write(&[frame])?;
         Ok(client_seq)
     }
 
-    /// Sends and waits for the SENDACK, which must say success.
+    /// Sends and waits for a successful SENDACK.
     pub fn deliver(&mut self, to: &Channel, client_msg_no: &str, payload: &[u8]) -> Ack {
         let client_seq = self.send(to, client_msg_no, payload).unwrap();
         let ack = self.ack(client_seq);
@@ -375,17 +375,17 @@ impl Client {
         ack
     }
 
-    /// Writes frames of the session at once, a message each.
+    /// Writes frames in one call, each as its own message.
     pub fn write(&self, frames: &[Vec<u8>]) -> io::Result<()> {
         self.writer.messages(frames, self.login.transport.is_json())
     }
 
-    /// Writes bytes as they are.
+    /// Writes raw bytes.
     pub fn raw(&self, bytes: &[u8]) -> io::Result<()> {
         self.writer.raw(bytes)
     }
 
-    /// Asks for a PONG.
+    /// Sends a PING.
     pub fn ask_pong(&self) -> io::Result<()> {
         let ping = match self.login.transport.is_json() {
             false => vec![0x70],
@@ -394,13 +394,13 @@ impl Client {
         self.write(&[ping])
     }
 
-    /// Asks for a PONG and waits for it.
+    /// Sends a PING and waits for the PONG.
     pub fn ping(&mut self) {
         self.ask_pong().unwrap();
         self.find("PONG", |event| matches!(event, Event::Pong).then_some(()));
     }
 
-    /// The next thing that came, with its time.
+    /// The next event and its arrival time.
     pub fn next(&mut self, patience: Duration) -> Option<(Instant, Event)> {
         if let Some(passed) = self.passed.pop_front() {
             return Some(passed);
@@ -412,7 +412,7 @@ impl Client {
         }
     }
 
-    /// Waits for what `wanted` takes; everything else stays for later.
+    /// Waits for an event that `wanted` matches. Other events stay queued.
     pub fn find<T>(&mut self, what: &str, wanted: impl Fn(&Event) -> Option<T>) -> T {
         let uid = self.login.uid.clone();
         if let Some((place, found)) =
@@ -452,7 +452,7 @@ impl Client {
         })
     }
 
-    /// Waits for a DISCONNECT; its reason and text.
+    /// Waits for a DISCONNECT and returns its reason code and message.
     pub fn disconnected(&mut self) -> (u8, String) {
         self.find("DISCONNECT", |event| match event {
             Event::Disconnect { reason, text } => Some((*reason, text.clone())),
@@ -465,14 +465,14 @@ impl Client {
         self.find("end of the connection", |event| matches!(event, Event::Closed).then_some(()));
     }
 
-    /// What has come by now and was not taken.
+    /// Takes all queued events.
     pub fn rest(&mut self) -> Vec<Event> {
         let mut all: Vec<_> = self.passed.drain(..).map(|(_, event)| event).collect();
         all.extend(self.events.try_iter().map(|(_, event)| event));
         all
     }
 
-    /// Ends the writing direction, as a proxy does whose client has gone.
+    /// Shuts down the write half, as a proxy does when its client disconnects.
     pub fn close_half(&self) {
         self.writer.close_half();
     }

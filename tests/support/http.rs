@@ -1,5 +1,5 @@
-//! A minimal HTTP/1.1 client: one request per connection, so that a test sees exactly what a back
-//! end of any language would.
+//! A minimal HTTP/1.1 client with one request per connection, so that a test sees exactly what a
+//! backend in any language would.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::PATIENCE;
 use super::socket::dial;
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug)]
 pub struct Reply {
     pub status: u16,
@@ -35,7 +35,7 @@ pub fn request(address: &str, method: &str, path: &str, body: &[u8]) -> io::Resu
     request_within(PATIENCE, address, method, path, body)
 }
 
-/// One request that may take so long to connect, and so long between two pieces of its answer.
+/// Sends one request. The timeout applies to connecting and to each read.
 pub fn request_within(
     patience: Duration,
     address: &str,
@@ -51,7 +51,7 @@ pub fn request_within(
     exchange(patience, address, &[head.as_bytes(), body].concat())
 }
 
-/// Writes bytes as they are and reads one answer up to the end of the connection.
+/// Writes raw bytes and reads one response until the connection closes.
 pub fn exchange(patience: Duration, address: &str, bytes: &[u8]) -> io::Result<Reply> {
     let mut socket = dial(address, patience)?;
     socket.set_read_timeout(Some(patience))?;
@@ -64,7 +64,7 @@ pub fn exchange(patience: Duration, address: &str, bytes: &[u8]) -> io::Result<R
     })
 }
 
-/// Splits an answer; `None` when a part of it is missing.
+/// Parses a response; `None` if it is incomplete.
 fn parse(raw: &[u8]) -> Option<Reply> {
     let end = raw.windows(4).position(|four| four == b"\r\n\r\n")?;
     let (head, rest) = (String::from_utf8_lossy(&raw[..end]), &raw[end + 4..]);

@@ -1,4 +1,4 @@
-//! What a session hears: pieces of a socket become events, in the order in which they came.
+//! Decodes a session's incoming bytes into events, in order.
 
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
@@ -15,7 +15,7 @@ use super::socket::{Piece, Reader, Writer};
 
 /// The reading thread of a session.
 pub struct Listener {
-    /// Where RECVACKs go, if they are wanted.
+    /// The writer for RECVACKs, if enabled.
     pub writer: Option<Arc<Writer>>,
     pub sender: Sender<(Instant, Event)>,
     pub key: ClientKey,
@@ -65,7 +65,7 @@ impl Listener {
         let _ = self.sender.send((Instant::now(), event));
     }
 
-    /// Takes whole frames out of the buffer; how many.
+    /// Consumes the complete frames in the buffer and returns their count.
     fn frames(&mut self) -> Result<usize, String> {
         let (buffer, mut start, mut count) = (std::mem::take(&mut self.buffer), 0, 0);
         while let Some((frame, size)) =
@@ -127,7 +127,7 @@ impl Listener {
         })
     }
 
-    /// Takes whole JSON objects out of the buffer; how many.
+    /// Consumes the complete JSON objects in the buffer and returns their count.
     fn objects(&mut self) -> Result<usize, String> {
         let buffer = std::mem::take(&mut self.buffer);
         let mut values = serde_json::Deserializer::from_slice(&buffer).into_iter::<Value>();

@@ -1,5 +1,5 @@
-//! What the black-box tests share (`node/` and `faults/` both name this folder as a module): a node in a process of its own, and blocking clients that speak
-//! only the public protocol to it.
+//! Shared support for the black-box tests: a node in a child process, and blocking clients that use
+//! only its public protocols. Each test target includes this directory as a module.
 
 pub mod api;
 pub mod apt;
@@ -21,43 +21,43 @@ use std::time::{Duration, Instant, SystemTime};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
-/// How long a test waits for something that must come. A node on a loaded two-core machine is
-/// slow, never silent: what has not come by then counts as lost.
+/// How long a test waits for an expected event. Long enough for a node on a loaded two-core
+/// machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// How long a cluster may take to give every node its share of copies and leaders.
+/// Timeout for a cluster to balance its replicas and leaders.
 pub const SPREAD_MAX: Duration = Duration::from_secs(90);
 
-/// Dice of a test. When the test fails, it says how to throw the same numbers again.
+/// A seeded RNG that prints a replay command if the test fails.
 pub struct Dice {
     seed: u64,
-    /// Tells how to throw them again.
+    /// The test's path, for the replay command.
     test: Option<&'static str>,
     rng: ChaCha8Rng,
 }
 
 impl Dice {
-    /// Dice for the test with this path, seeded by [`seed`].
+    /// Creates an RNG for the test with this path, seeded by [`seed`].
     pub fn new(test: &'static str) -> Self {
         let (seed, test) = (seed(), Some(test));
         Self { seed, test, rng: ChaCha8Rng::seed_from_u64(seed) }
     }
 
-    /// Other dice each time.
+    /// Creates an RNG seeded from the clock.
     pub fn of_clock() -> Self {
         Self::seeded(clock())
     }
 
-    /// Dice with this seed, which somebody else tells when it matters.
+    /// Creates an RNG from a seed that the caller reports.
     pub fn seeded(seed: u64) -> Self {
         Self { seed, test: None, rng: ChaCha8Rng::seed_from_u64(seed) }
     }
 
-    /// What the dice were seeded with.
+    /// The seed.
     pub fn seed(&self) -> u64 {
         self.seed
     }
 
-    /// A number from `low` to below `high`.
+    /// A number in `low..high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.rng.next_u64() % (high - low)
     }
@@ -69,13 +69,13 @@ impl Dice {
         out
     }
 
-    /// More dice, for a thread.
+    /// Derives an RNG for another thread.
     pub fn fork(&mut self) -> ChaCha8Rng {
         ChaCha8Rng::seed_from_u64(self.rng.next_u64())
     }
 }
 
-/// What the tests throw their dice by: `JINDOU_SEED`, or the same each time.
+/// The test seed: `JINDOU_SEED`, or a fixed default.
 pub fn seed() -> u64 {
     variable("JINDOU_SEED").unwrap_or(1)
 }
@@ -105,25 +105,25 @@ pub fn program() -> PathBuf {
         .map_or_else(|| env!("CARGO_BIN_EXE_jindou").into(), PathBuf::from)
 }
 
-/// Copies a folder with all that is in it, in place of what was there.
+/// Copies a directory recursively, replacing the destination.
 pub fn copy(from: &Path, to: &Path) {
     let _ = std::fs::remove_dir_all(to);
     let mut copy = Command::new("cp");
     assert!(copy.arg("-a").arg(from).arg(to).status().unwrap().success());
 }
 
-/// Held by tests that need the machine for themselves: many connections, much disk.
+/// Serializes resource-heavy tests, such as those with many connections or much disk I/O.
 pub fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Asks again until `probe` gives a value, for at most [`PATIENCE`].
+/// Polls until `probe` returns a value, for at most [`TEST_TIMEOUT`].
 pub fn eventually<T>(what: &str, probe: impl FnMut() -> Option<T>) -> T {
     eventually_within(PATIENCE, what, probe)
 }
 
-/// The same for at most so long.
+/// Like [`eventually`], with a custom timeout.
 pub fn eventually_within<T>(
     patience: Duration,
     what: &str,
@@ -139,7 +139,7 @@ pub fn eventually_within<T>(
     }
 }
 
-/// Room for `count` open files in this process, and in the nodes that it starts.
+/// Raises the open file limit to `count` for this process and the nodes that it starts.
 pub fn open_files(count: u64) {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();

@@ -1,5 +1,5 @@
-//! A node in a process of its own, with a data directory of its own: on free loopback ports, or on
-//! the usual ports of a host of its own.
+//! A node in a child process with its own data directory. It listens on free loopback ports, or on
+//! the default ports of a dedicated host.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,21 +18,21 @@ use super::eventually;
 use super::http;
 use super::ports::Ports;
 
-/// How long a node may take until it serves.
+/// Timeout for a node to start serving.
 const START_MAX: Duration = Duration::from_secs(60);
 
-/// Starts a process somewhere.
+/// Starts a process on a host.
 pub type Spawn = Arc<dyn Fn(Command) -> io::Result<Child> + Send + Sync>;
 
-/// Where a node lives.
+/// A node's network location.
 pub enum Place {
     /// On loopback, on a block of ports.
     Loopback(Ports),
-    /// On a host of its own, into which processes are started in a way of their own.
+    /// On a dedicated host, with its own way of spawning processes.
     Host { address: String, spawn: Spawn },
 }
 
-/// The usual ports of the seven listeners.
+/// The default ports of the seven listeners.
 const USUAL: [u16; 7] = [5100, 5200, 5001, 5300, 5172, 11110, 5210];
 
 impl Place {
@@ -64,7 +64,7 @@ impl fmt::Debug for Place {
     }
 }
 
-/// Where clients reach a node, by its id.
+/// A node's ID and client addresses.
 #[derive(Clone, Debug)]
 pub struct Door {
     pub node: u16,
@@ -84,12 +84,12 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node with default settings that serves.
+    /// Starts a node with default settings and waits until it serves.
     pub fn start() -> Self {
         Self::start_with(&[])
     }
 
-    /// A node with these `WK_*` or other variables that serves.
+    /// Starts a node with these environment variables and waits until it serves.
     pub fn start_with(environment: &[(&str, &str)]) -> Self {
         let mut node = Self::prepare(environment);
         node.launch();
@@ -102,7 +102,7 @@ impl Node {
         Self::prepare_at(Place::Loopback(Ports::reserve()), "node", environment)
     }
 
-    /// A node at this place that has not been started; `name` begins the name of its folder.
+    /// Prepares a node at a location without starting it. `name` is the prefix of its directory.
     pub fn prepare_at(place: Place, name: &str, environment: &[(&str, &str)]) -> Self {
         let folder = tempfile::Builder::new()
             .prefix(&format!("{name}-"))
@@ -145,7 +145,7 @@ impl Node {
         }
     }
 
-    /// Puts the data of a node that does not run on another machine: it has other addresses from now on.
+    /// Assigns new addresses to a stopped node, as if its data had moved to another machine.
     pub fn move_away(&mut self) {
         assert!(self.child.is_none(), "the node runs");
         self.place = Place::Loopback(Ports::reserve());
@@ -153,12 +153,12 @@ impl Node {
         self.set_reachable();
     }
 
-    /// Other nodes may join this one.
+    /// Advertises a cluster address, so that other nodes can join.
     pub fn set_reachable(&mut self) {
         self.set("WK_CLUSTER_SERVERADDR", &self.cluster());
     }
 
-    /// Another build of the server, for the next start.
+    /// Sets the server binary for the next start.
     pub fn set_program(&mut self, program: &Path) {
         program.clone_into(&mut self.program);
     }
@@ -168,42 +168,42 @@ impl Node {
         self.environment.insert(name.to_owned(), value.to_owned());
     }
 
-    /// Where clients connect over TCP.
+    /// The TCP client address.
     pub fn tcp(&self) -> String {
         self.place.address(0)
     }
 
-    /// Where clients connect over WebSocket.
+    /// The WebSocket client address.
     pub fn ws(&self) -> String {
         self.place.address(1)
     }
 
-    /// Where the HTTP API listens.
+    /// The HTTP API address.
     pub fn api_address(&self) -> String {
         self.place.address(2)
     }
 
-    /// Where the manager and the metrics are.
+    /// The manager and metrics address.
     pub fn manager(&self) -> String {
         self.place.address(3)
     }
 
-    /// Where the demo is.
+    /// The demo address.
     pub fn demo(&self) -> String {
         self.place.address(4)
     }
 
-    /// Where other nodes connect.
+    /// The address for peer links.
     pub fn cluster(&self) -> String {
         self.place.address(5)
     }
 
-    /// Where clients connect over WebSocket with TLS, if that is on.
+    /// The TLS WebSocket address, if enabled.
     pub fn wss(&self) -> String {
         self.place.address(6)
     }
 
-    /// Where clients reach it; `id` is its number in the cluster.
+    /// The client addresses, labelled with the node ID.
     pub fn door(&self, id: u16) -> Door {
         Door { node: id, tcp: self.tcp(), ws: self.ws(), http: self.api_address() }
     }
@@ -218,7 +218,7 @@ impl Node {
         self.folder().join("data")
     }
 
-    /// The journal of the log that is written to.
+    /// The log's active journal file.
     pub fn log_journal(&self) -> PathBuf {
         let files = fs::read_dir(self.data().join("data/log")).unwrap();
         let files = files.map(|entry| entry.unwrap().path());
@@ -227,17 +227,17 @@ impl Node {
         journals.max_by_key(number).unwrap()
     }
 
-    /// A folder beside the data, for what a test needs while the node lives.
+    /// The node's temporary directory, which also holds test files.
     pub fn folder(&self) -> &Path {
         self.folder.as_ref().unwrap().path()
     }
 
-    /// The process.
+    /// The process ID.
     pub fn pid(&self) -> u32 {
         self.child.as_ref().unwrap().id()
     }
 
-    /// What the node wrote on stdout and stderr, in all its lives.
+    /// The node's stdout and stderr, across all restarts.
     pub fn log(&self) -> String {
         fs::read_to_string(self.folder().join("out.log")).unwrap_or_default()
     }
@@ -247,7 +247,7 @@ impl Node {
         self.launch_as(|_| ());
     }
 
-    /// Starts the process by a changed command.
+    /// Starts the process with a modified command.
     pub fn launch_as(&mut self, change: impl FnOnce(&mut Command)) {
         assert!(self.child.is_none(), "the node runs already");
         let mut command = self.command();
@@ -255,7 +255,7 @@ impl Node {
         self.child = Some(self.place.spawn(command).unwrap());
     }
 
-    /// Starts the process by another program, which becomes it.
+    /// Starts the process through a wrapper that execs it.
     pub fn launch_by(&mut self, mut command: Command) {
         self.equip(&mut command);
         self.launch_as(|own| *own = command);
@@ -284,14 +284,14 @@ impl Node {
             .stderr(out);
     }
 
-    /// Whether `/health` says that the node serves; asked with little patience.
+    /// Whether `/health` returns 200 within a short timeout.
     pub fn serves(&self) -> bool {
         let patience = Duration::from_millis(500);
         http::request_within(patience, &self.api_address(), "GET", "/health", b"")
             .is_ok_and(|reply| reply.status == 200)
     }
 
-    /// Leaves data and log behind; where.
+    /// Keeps the data and log after the test, and returns their directory.
     pub fn keep(&mut self) -> &Path {
         self.kept = true;
         self.folder()
@@ -302,13 +302,13 @@ impl Node {
         kill(Pid::from_raw(self.pid().cast_signed()), signal).unwrap();
     }
 
-    /// Empties the data directory of a node that does not run.
+    /// Deletes a stopped node's data directory.
     pub fn wipe(&mut self) {
         assert!(self.child.is_none(), "the node runs");
         fs::remove_dir_all(self.data()).unwrap();
     }
 
-    /// Waits until `/health` says that the node serves, and tells how long that took.
+    /// Waits until `/health` returns 200, and returns the time taken.
     pub fn wait_ready(&mut self) -> Duration {
         let start = Instant::now();
         loop {
@@ -336,13 +336,13 @@ impl Node {
         child.wait().unwrap();
     }
 
-    /// Waits until the process ends by itself.
+    /// Waits for the process to exit.
     pub fn ended(&mut self) -> ExitStatus {
         let mut child = self.child.take().unwrap();
         eventually("the end of the process", || child.try_wait().unwrap())
     }
 
-    /// SIGTERM; waits for the end and tells how the process ended and how long that took.
+    /// Sends SIGTERM and waits. Returns the exit status and the time taken.
     pub fn terminate(&mut self) -> (ExitStatus, Duration) {
         let mut child = self.child.take().unwrap();
         let pid = Pid::from_raw(child.id().cast_signed());
@@ -361,7 +361,7 @@ impl Node {
         }
     }
 
-    /// Starts a stopped node again on its data; tells how long it took to serve.
+    /// Restarts a stopped node on its data, and returns the time until it served.
     pub fn restart(&mut self) -> Duration {
         self.launch();
         self.wait_ready()
@@ -376,7 +376,7 @@ impl Drop for Node {
         }
         if std::thread::panicking() {
             let log = self.log();
-            // Raft says a hundred times what its nodes say once.
+            // openraft's output would drown out the node's own.
             let lines: Vec<_> = log.lines().filter(|line| !line.contains("【openraft")).collect();
             let last = lines.get(lines.len().saturating_sub(20)..).unwrap_or_default();
             eprintln!("last words of the node at {:?}:\n  {}", self.place, last.join("\n  "));

@@ -1,18 +1,18 @@
-//! Nodes that make a cluster, or one alone: threads ask them while others kill them.
+//! A cluster of one or more nodes, which some threads use while others kill them.
 
 use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use super::node::{Door, Node};
 
-/// Nodes by their place, from 0.
+/// Nodes by zero-based index.
 pub struct Nodes {
     nodes: Vec<RwLock<Node>>,
     doors: Vec<Door>,
 }
 
 impl Nodes {
-    /// So many nodes that begin together and serve.
+    /// Bootstraps `count` nodes and waits until they serve.
     pub fn start(count: usize, environment: &[(&str, &str)]) -> Self {
         Self::start_prepared((0..count).map(|_| Node::prepare(environment)).collect())
     }
@@ -41,27 +41,27 @@ impl Nodes {
         Self { nodes: nodes.into_iter().map(RwLock::new).collect(), doors }
     }
 
-    /// Where clients reach them, alive or not.
+    /// The client endpoints of all nodes, running or not.
     pub fn doors(&self) -> &[Door] {
         &self.doors
     }
 
-    /// A node, which lives as long as this is held.
+    /// A node, which cannot be killed while the guard is held.
     pub fn node(&self, place: usize) -> RwLockReadGuard<'_, Node> {
         self.nodes[place].read().unwrap()
     }
 
-    /// A node for whoever kills and starts it.
+    /// Exclusive access to a node, for killing or starting it.
     pub fn node_to_change(&self, place: usize) -> RwLockWriteGuard<'_, Node> {
         self.nodes[place].write().unwrap()
     }
 
-    /// All of them in turn.
+    /// Iterates over all nodes.
     pub fn iter(&self) -> impl Iterator<Item = RwLockReadGuard<'_, Node>> {
         self.nodes.iter().map(|node| node.read().unwrap())
     }
 
-    /// SIGKILL; it serves again after it was away for a while.
+    /// Kills a node and restarts it after `downtime`.
     pub fn restart(&self, place: usize, away: Duration) {
         let mut node = self.nodes[place].write().unwrap();
         node.kill();

@@ -1,6 +1,6 @@
-//! Ports for nodes. Listeners of a node share their ports (SO_REUSEPORT), so two nodes of one user that
-//! take the same one would not notice: each block of ports is locked by a file of that user, which
-//! `tests/conformance/run.py` does in the same way.
+//! Port allocation for nodes. Listeners use SO_REUSEPORT, so two nodes of one user could silently
+//! share a port. Each block of ports is therefore guarded by a per-user lock file, as in
+//! `tests/conformance/run.py`.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -10,11 +10,11 @@ use super::Dice;
 
 /// How many ports a node takes.
 const COUNT: u16 = 7;
-/// First port of the first block; the last block ends below the range of outgoing connections.
+/// The first port of the first block. The last block ends below the ephemeral range.
 const FIRST: u16 = 12_000;
 const BLOCKS: u16 = 2000;
 
-/// A block of ports, kept for as long as this value lives.
+/// A block of ports, reserved until dropped.
 pub struct Ports {
     first: u16,
     _lock: File,
@@ -44,7 +44,7 @@ impl Ports {
         self.first
     }
 
-    /// The address of the `place`th listener.
+    /// The address of the listener at `index`.
     pub fn address(&self, place: u16) -> String {
         assert!(place < COUNT);
         format!("127.0.0.1:{}", self.first + place)

@@ -1,5 +1,5 @@
-//! Libraries that are preloaded into a node and change what its disk does, or its clock; their sources
-//! are in `tests/node/shim`, and say what each can do. They are compiled when a test first asks.
+//! `LD_PRELOAD` shims that inject disk and clock faults into a node. Their documented sources are
+//! in `tests/node/shim`, and are compiled on first use.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
-/// The library made of `tests/node/shim/{name}.c`.
+/// The library built from `tests/node/shim/{name}.c`.
 pub fn library(name: &'static str) -> PathBuf {
     static MADE: Mutex<BTreeMap<&str, PathBuf>> = Mutex::new(BTreeMap::new());
     let mut made = MADE.lock().unwrap_or_else(PoisonError::into_inner);
@@ -16,7 +16,7 @@ pub fn library(name: &'static str) -> PathBuf {
 
 fn compile(name: &str) -> PathBuf {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/node/shim/{name}.c"));
-    // Several test programs may run side by side.
+    // Several test binaries may run concurrently.
     let name = format!("{name}-{}.so", env!("CARGO_CRATE_NAME"));
     let library = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let mut compile = Command::new("cc");
@@ -27,8 +27,8 @@ fn compile(name: &str) -> PathBuf {
     library
 }
 
-/// Tells the library `faulty`, by the file that JINDOU_SHIM_FAULT names, which calls fail from now on;
-/// `None`: none.
+/// Sets the calls that the `faulty` shim fails, through the file named by JINDOU_SHIM_FAULT. `None`
+/// clears the fault.
 pub fn set_fault(order: &Path, fault: Option<&str>) {
     match fault {
         Some(fault) => {

@@ -1,4 +1,4 @@
-//! Bytes to and from a client port: TCP as it is, or WebSocket messages.
+//! Client sockets: raw TCP, or WebSocket messages.
 
 use std::io::{self, Cursor, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -8,21 +8,21 @@ use std::time::Duration;
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
-/// The half that writes. Whole messages of several threads do not mix.
+/// The write half. Messages from different threads never interleave.
 pub struct Writer {
     socket: Mutex<TcpStream>,
     websocket: bool,
 }
 
-/// The half that reads.
+/// The read half.
 pub struct Reader {
     socket: TcpStream,
     websocket: bool,
-    /// What came and is not part of a returned piece.
+    /// Bytes received but not yet returned.
     rest: Vec<u8>,
 }
 
-/// What was read.
+/// A unit of received data.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Piece {
     /// Some bytes of a TCP stream.
@@ -33,7 +33,7 @@ pub enum Piece {
     Text(Vec<u8>),
 }
 
-/// Waits as `wait` does, and goes on when a signal ends the wait: without a limit the kernel does it by itself.
+/// Retries `wait` on EINTR. The kernel only restarts calls that have no timeout.
 pub fn through_signals<T>(mut wait: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match wait() {
@@ -43,8 +43,7 @@ pub fn through_signals<T>(mut wait: impl FnMut() -> io::Result<T>) -> io::Result
     }
 }
 
-/// Opens a socket to `HOST:PORT` with a numeric host. A host that swallows packets costs no more
-/// than `patience`, now and at every later write.
+/// Connects to a numeric `HOST:PORT`. The timeout applies to connecting and to every later write.
 pub fn dial(address: &str, patience: Duration) -> io::Result<TcpStream> {
     let address = address.parse().map_err(io::Error::other)?;
     let socket = TcpStream::connect_timeout(&address, patience)?;
@@ -67,7 +66,7 @@ pub fn websocket(address: &str, patience: Duration) -> io::Result<(Writer, Reade
          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
     );
     socket.write_all(request.as_bytes())?;
-    // The server speaks next only after CONNECT, so nothing can stand behind the head.
+    // The server sends nothing more until CONNECT, so no data follows the header.
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         let mut byte = [0];
@@ -92,7 +91,7 @@ fn halves(socket: TcpStream, websocket: bool) -> io::Result<(Writer, Reader)> {
 }
 
 impl Writer {
-    /// Writes messages at once: on WebSocket each becomes one frame of this kind.
+    /// Writes messages in one call. On WebSocket, each becomes one text or binary frame.
     pub fn messages(&self, messages: &[Vec<u8>], text: bool) -> io::Result<()> {
         let opcode = OpCode::Data(if text { Data::Text } else { Data::Binary });
         let mut out = Vec::new();
@@ -105,7 +104,7 @@ impl Writer {
         self.raw(&out)
     }
 
-    /// Writes bytes as they are.
+    /// Writes raw bytes.
     pub fn raw(&self, bytes: &[u8]) -> io::Result<()> {
         self.socket.lock().unwrap().write_all(bytes)
     }
@@ -137,7 +136,7 @@ pub fn frame(opcode: OpCode, payload: &[u8], out: &mut Vec<u8>) {
     out.extend(masked.map(|(byte, mask)| byte ^ mask));
 }
 
-/// Whether the connection has ended, which says nothing about what was sent on it.
+/// Whether the error is a lost connection rather than a protocol error.
 fn is_loss(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     matches!(
@@ -151,7 +150,7 @@ fn is_loss(error: &io::Error) -> bool {
 }
 
 impl Reader {
-    /// The next piece; `None` when the server closed the connection.
+    /// The next chunk; `None` if the server closed the connection.
     pub fn next(&mut self) -> io::Result<Option<Piece>> {
         loop {
             if let Some(piece) = self.cut()? {

@@ -1,4 +1,4 @@
-//! Comments and pages that cite pages: the page must exist, and so must its heading.
+//! Checks that documentation pages and headings cited in comments and docs exist.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,16 +8,16 @@ use std::{
 
 use anyhow::{Context, Result};
 
-/// What the names of files end with that cite pages.
+/// Extensions of the files to check.
 const ENDINGS: &[&str] = &["md", "py", "rs", "sh", "toml", "ts", "yaml", "yml"];
 
-/// Folders of files that were built or downloaded.
+/// Directories of generated or downloaded files.
 const FOREIGN: &[&str] = &["dist", "node_modules", "target"];
 
 /// Page → anchors of its headings.
 type Pages = BTreeMap<String, BTreeSet<String>>;
 
-/// Citations and links that lead nowhere.
+/// Returns all broken citations and links.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
     let mut texts = BTreeMap::new();
     gather(root, "", &mut texts)?;
@@ -38,7 +38,7 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
     Ok(faults)
 }
 
-/// Reads what may cite pages, by its path from the root. `place` is that of the folder.
+/// Reads files recursively, keyed by root-relative path. `prefix` is the path of `dir`.
 fn gather(dir: &Path, place: &str, texts: &mut BTreeMap<String, String>) -> Result<()> {
     for entry in fs::read_dir(dir).with_context(|| dir.display().to_string())? {
         let path = entry?.path();
@@ -56,7 +56,7 @@ fn gather(dir: &Path, place: &str, texts: &mut BTreeMap<String, String>) -> Resu
     Ok(())
 }
 
-/// Pages that a line names by their path from the root, with the heading if it names one.
+/// Root-relative page citations in a line, including any anchor.
 fn citations(line: &str) -> impl Iterator<Item = &str> {
     let words = line.split(|c: char| !c.is_alphanumeric() && !"./#_-".contains(c));
     words.map(|word| word.trim_end_matches('.')).filter(|word| {
@@ -65,7 +65,7 @@ fn citations(line: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Links of a line to pages of ours and to headings of its own page.
+/// Markdown links in a line to local pages or headings.
 fn links(line: &str) -> impl Iterator<Item = &str> {
     let targets = line.split("](").skip(1).filter_map(|rest| rest.split(')').next());
     targets.filter(|target| {
@@ -74,7 +74,7 @@ fn links(line: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// A link of a page, as a path from the root.
+/// Resolves a link to a root-relative path.
 fn from_root(page: &str, link: &str) -> String {
     if link.starts_with('#') {
         return format!("{page}{link}");
@@ -91,7 +91,7 @@ fn from_root(page: &str, link: &str) -> String {
     path.join("/")
 }
 
-/// What is not there of a page with or without a heading, in words.
+/// Describes the problem if the page or heading does not exist.
 fn missing(target: &str, pages: &Pages) -> Option<String> {
     let (page, anchor) = target.split_once('#').unwrap_or((target, ""));
     let Some(anchors) = pages.get(page) else {
@@ -101,7 +101,7 @@ fn missing(target: &str, pages: &Pages) -> Option<String> {
     (!is_there).then(|| format!("{page} has no heading #{anchor}"))
 }
 
-/// The anchors of a page. Where headings have the same name, all but the first get a number.
+/// A page's anchors. Duplicate headings get a numeric suffix.
 fn anchors(text: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut is_code = false;

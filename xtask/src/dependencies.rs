@@ -1,6 +1,5 @@
-//! What dependencies may be, by the rules of `deny.toml`: their licences, their sources, and what none of them may bring.
-//! `cargo deny check` does the same and more. It takes minutes to build, and its list of known holes is a repository on
-//! GitHub, which a machine of CI may not reach.
+//! Enforces the licence, source and ban rules in `deny.toml`. `cargo deny check` covers more, but
+//! takes minutes to build and fetches its advisory database from GitHub, which CI may not reach.
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
@@ -11,14 +10,14 @@ const RULES: &str = "deny.toml";
 const LOCK: &str = "Cargo.lock";
 const REGISTRY: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
-/// A package as it is built, for tests too.
+/// A resolved package, possibly a dev-dependency.
 struct Package<'a> {
     name: &'a str,
     licence: &'a str,
     features: &'a str,
 }
 
-/// Every dependency that breaks a rule, in words.
+/// Returns all policy violations.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
     let read = |name: &str| fs::read_to_string(root.join(name)).with_context(|| name.to_owned());
     let rules: Value = toml::from_str(&read(RULES)?).context(RULES)?;
@@ -32,7 +31,7 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
     Ok(faults)
 }
 
-/// A line per package, with the features that are on.
+/// One line per package, with its enabled features.
 fn tree(root: &Path, target: &str) -> Result<String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)
@@ -79,7 +78,7 @@ fn judge(rules: &Value, package: &Package<'_>) -> Vec<String> {
     faults
 }
 
-/// Whether an expression of SPDX can be met by these licences. A slash is an old way to write OR.
+/// Whether these licences satisfy an SPDX expression. A slash is legacy syntax for OR.
 fn is_allowed(expression: &str, allowed: &BTreeSet<&str>) -> bool {
     let spaced = expression.replace('(', " ( ").replace(')', " ) ").replace('/', " OR ");
     let words: Vec<&str> = spaced.split_whitespace().collect();

@@ -1,10 +1,10 @@
-//! `cargo xtask`: what cargo does not do by itself.
+//! `cargo xtask`: development tasks.
 //!
-//! `sim` plays whole clusters in one thread (`sim/`), built for speed.
+//! `sim` runs an optimized build of the deterministic simulator (`sim/`).
 //!
-//! `tidy` compares the crates with the table of arrows in ARCHITECTURE.md, keeps `core` pure,
-//! looks at manifests and at what dependencies may be, follows what comments and pages cite, and has all metrics on their page. Its rules are tests too
-//! (`cargo test -p xtask`).
+//! `tidy` checks crate layering (ARCHITECTURE.md), the purity of `core`, manifests, dependency
+//! policy, documentation links and the metrics reference. `cargo test -p xtask` runs the same
+//! checks.
 
 mod citations;
 mod dependencies;
@@ -43,7 +43,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Hands over to the simulator, with a profile of its own: optimised, and quickly built again.
+/// Runs the simulator with its own profile, which is optimized but rebuilds quickly.
 fn simulate(words: impl Iterator<Item = String>) -> ExitCode {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);

@@ -1,14 +1,14 @@
-//! The page of metrics: it has every name of ours that is served, and no other.
+//! Checks that the metrics reference lists exactly the exported `jindou_*` metrics.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
 use anyhow::{Context, Result};
 
 const PAGE: &str = "docs/metrics.md";
-/// What serves them, and a folder with the rest of it.
+/// The exporter module and its directory.
 const SOURCES: [&str; 2] = ["api/src/metrics.rs", "api/src/metrics"];
 
-/// Metrics that the page lacks, and names on it that nobody serves.
+/// Returns undocumented metrics, and documented ones that are not exported.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
     let page = fs::read_to_string(root.join(PAGE)).context(PAGE)?;
     let [file, folder] = SOURCES.map(|place| root.join(place));
@@ -30,7 +30,7 @@ fn compare(source: &str, page: &str) -> Vec<String> {
     missing.chain(unknown).collect()
 }
 
-/// Those of the words that are names of ours as a whole.
+/// The tokens that are complete `jindou_*` metric names.
 fn names<'a>(words: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {
     let is_rest = |rest: &str| {
         !rest.is_empty() && rest.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')

@@ -1,10 +1,10 @@
-//! Pages that name code: the functions must exist.
+//! Checks that files and functions named in ARCHITECTURE.md exist.
 
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result};
 
-/// Functions that ARCHITECTURE.md names, as `` `file.rs`: `function`, `other` ``, and that are not there.
+/// Returns broken references of the form `` `file.rs`: `function`, `other` ``.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
     let page = "ARCHITECTURE.md";
     let text = fs::read_to_string(root.join(page)).context(page)?;
@@ -22,8 +22,7 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
     Ok(faults)
 }
 
-/// Sources that a page names by their path from the root. What names one of a folder that the text is about
-/// (`slot/outbox.rs`) has no `src` in it.
+/// Root-relative source paths in a page. Paths without `src/` depend on context and are skipped.
 fn files(text: &str) -> impl Iterator<Item = &str> {
     let parts = text.split('`').skip(1).step_by(2);
     parts.filter(|code| code.ends_with(".rs") && code.contains("src/") && !code.contains(' '))
@@ -33,7 +32,8 @@ fn files(text: &str) -> impl Iterator<Item = &str> {
 fn named(text: &str) -> Vec<(&str, Vec<&str>)> {
     let mut found = Vec::new();
     let mut parts = text.split('`').skip(1);
-    // Every other part is code; what is between two of them tells whether they belong together.
+    // Parts alternate between code and prose. The separator determines whether two code spans
+    // belong together.
     while let (Some(code), Some(between)) = (parts.next(), parts.next()) {
         let is_file = code.ends_with(".rs") && between.starts_with(':');
         if is_file {

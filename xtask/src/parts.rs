@@ -1,14 +1,15 @@
-//! The parts of a shard (`core/src/shard/`): which may use which.
+//! Checks the allowed dependencies between shard components (`core/src/shard/`).
 
 use std::{collections::BTreeSet, fs, path::Path};
 
 use anyhow::{Context, Result};
 
-/// What every part is handed, and how parts leave each other work.
+/// Shared modules that any component may use.
 const COMMON: &[&str] =
     &["busiest", "context", "flow", "hooks", "ids", "limits", "routing", "task"];
 
-/// Part → other parts that it may use. Tasks name what all of them hand on, and may name any.
+/// Each component and the others it may use. `task` carries work between all of them and is
+/// unrestricted.
 const PARTS: &[(&str, &[&str])] = &[
     ("context", &[]),
     ("busiest", &[]),
@@ -26,7 +27,7 @@ const PARTS: &[(&str, &[&str])] = &[
     ("webhook", &["store", "slot", "presence"]),
 ];
 
-/// Arrows between parts of `core/src/shard` that are not in the table.
+/// Returns dependencies between components that the table does not allow.
 pub(crate) fn check(shard: &Path) -> Result<Vec<String>> {
     let mut faults = Vec::new();
     for (part, allowed) in PARTS {
@@ -70,7 +71,7 @@ fn visit(dir: &Path, module: &[String], used: &mut BTreeSet<String>) -> Result<(
     Ok(())
 }
 
-/// The parts that the `use` declarations of a module name.
+/// The components that a module imports.
 fn parts_in(text: &str, module: &[String]) -> BTreeSet<String> {
     let mut used = BTreeSet::new();
     let mut rest = text;
@@ -105,7 +106,7 @@ fn parts_in(text: &str, module: &[String]) -> BTreeSet<String> {
     used
 }
 
-/// Every path of a declaration, without its braces.
+/// Expands a `use` tree into its paths.
 fn paths(declaration: &str) -> Vec<Vec<String>> {
     let (mut found, mut before, mut path) = (Vec::new(), Vec::new(), Vec::new());
     let mut word = String::new();

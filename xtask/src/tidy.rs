@@ -1,4 +1,4 @@
-//! The shape of the workspace: who may know whom, and what `core` may not touch.
+//! Checks crate layering and the purity of `core`, and runs the other tidy checks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,8 +12,8 @@ use serde_json::Value;
 
 use crate::{citations, dependencies, metrics, pages, parts};
 
-/// Package → packages of ours that it may depend on, tests included. Any other arrow starts with
-/// a decision record.
+/// The workspace crates that each crate may depend on, including in tests. A new edge needs a
+/// decision record.
 const ARROWS: &[(&str, &[&str])] = &[
     ("jindou-core", &[]),
     ("jindou-net", &["jindou-core"]),
@@ -39,12 +39,12 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("xtask", &[]),
-    // Stands in for a dependency of openraft (cluster/histogram).
+    // Replaces a dependency of openraft (cluster/histogram).
     ("base2histogram", &[]),
 ];
 
-/// Words that no line of `core/src` may hold: each would be a clock, a socket, a file, a thread,
-/// dice, or an order that differs from run to run. `core/clippy.toml` bans the same with types.
+/// Tokens banned in `core/src` because they imply a clock, I/O, threads, randomness or
+/// nondeterministic order. `core/clippy.toml` bans the corresponding types.
 const IMPURE: &[&str] = &[
     "std::fs",
     "std::thread",
@@ -61,14 +61,14 @@ const IMPURE: &[&str] = &[
     "async fn",
 ];
 
-/// Crates that must not be linked where they would bring a second runtime, a clock or dice.
+/// Crates that would bring a runtime, a clock or randomness into `core`.
 const BANNED_IN_CORE: &[&str] = &["tokio", "monoio", "async-std", "smol", "fjall", "openraft"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().map_or_else(PathBuf::new, Path::to_path_buf)
 }
 
-/// Every fault found, in words.
+/// Runs all checks and returns the violations.
 pub(crate) fn check() -> Result<Vec<String>> {
     let metadata = metadata()?;
     let mut faults = arrows(&metadata);

@@ -62,7 +62,7 @@ impl Api {
     }
 }
 
-/// The only condition that earlier entry formats have is that a key is absent.
+/// Older entry formats support only one precondition: that a key is absent.
 fn during_upgrade(swap: KeySwap) -> Request {
     let write = |KeyChange { key, expected, value }| ClusterWrite {
         key,

@@ -1,4 +1,4 @@
-//! Calls that come from the node itself: its plugins ask what back ends ask.
+//! Internal requests, which let this node's plugins use the backend API.
 
 use std::net::Ipv4Addr;
 
@@ -9,7 +9,7 @@ use super::{Api, Call, Found};
 use crate::{http::HttpResponse, manager::Caller, query::Query, response::Refusal, routes::Behind};
 
 impl Api {
-    /// Answers a POST of a plugin, which may do what a back end may.
+    /// Handles a POST from a plugin, which has a backend's permissions.
     pub async fn answer_inside(&self, path: &str, body: Bytes) -> HttpResponse {
         let Found::Row(row, params) = self.routes.find(&Method::POST, path) else {
             return HttpResponse::not_found();

@@ -1,4 +1,4 @@
-//! Which pages a browser lets call the HTTP API (`corsOrigins`).
+//! CORS: the origins from which browsers may call the HTTP API (`corsOrigins`).
 
 use http::{
     HeaderMap, HeaderName, HeaderValue,
@@ -11,7 +11,7 @@ use http::{
 
 use super::Api;
 
-/// What a browser's page of an allowed origin may do with the API.
+/// Response headers for allowed origins.
 const TO_PAGES: [(HeaderName, HeaderValue); 4] = [
     (ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true")),
     (
@@ -35,7 +35,7 @@ impl Api {
         self.settings.origins.iter().any(|allowed| allowed == ANY_ORIGIN)
     }
 
-    /// The origin whose pages may see the answer to this request, if it names an allowed one.
+    /// The request's origin, if it is allowed.
     pub(super) fn origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         if self.allows_any_origin() {
             return Some(HeaderValue::from_static(ANY_ORIGIN));
@@ -45,7 +45,7 @@ impl Api {
         self.settings.origins.iter().any(is_it).then(|| given.clone())
     }
 
-    /// Lets the pages of an origin call the API.
+    /// Adds the CORS response headers for `origin`.
     pub(super) fn allow_origin(&self, headers: &mut HeaderMap, origin: Option<HeaderValue>) {
         if !self.allows_any_origin() {
             headers.append(VARY, HeaderValue::from_static("Origin"));

@@ -178,7 +178,7 @@ fn health_tells_what_this_node_cannot_do() {
     let well = Fixture::silent();
     assert_eq!(well.get("/health"), ok);
     assert_eq!(well.get("/healthz"), ok);
-    // What this node knows of its cluster, here that it is alone, comes last: see `health`.
+    // The cluster checks, here of a single node, come last: see `health`.
     let alone = r#"{"name":"peers","ok":true,"detail":"there are no other nodes"},{"name":"replicas","ok":true,"detail":"each of 0 groups led here has the 0 live voters wanted"}]}"#;
     let checks = format!(r#"{{"status":"ok","checks":[{alone}"#);
     assert_eq!(well.get("/readyz"), (200, checks));
@@ -296,7 +296,7 @@ fn metrics_are_for_who_may_read_them() {
     assert_eq!(status(&shut, Port::Manager, "/metrics", bearer("Bearer manager")), 200);
     assert_eq!(status(&shut, Port::Manager, "/metrics", with_token("token", "manager")), 200);
     assert_eq!(status(&shut, Port::Manager, "/web/", HeaderMap::new()), 200);
-    // On an address of their own they are open, and nothing else is there.
+    // The dedicated metrics port is open and serves nothing else.
     assert_eq!(status(&shut, Port::Metrics, "/metrics", HeaderMap::new()), 200);
     for path in ["/varz", "/web/", "/manager/login", "/metrics/app", "/cluster/info"] {
         assert_eq!(

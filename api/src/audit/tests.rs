@@ -31,7 +31,7 @@ fn what_somebody_did_is_in_the_list_and_what_was_refused_too() {
     let kick = r#"{"uid":"u1","conn_id":17}"#;
     assert_eq!(call(&fixture, "POST", "/conn/kick", kick), fine());
     assert_eq!(call(&fixture, "POST", "/cluster/nodes/77/remove", "").0, 400);
-    // A plan is no act, and nor is what somebody does who has not said who it is.
+    // Dry runs and anonymous requests are not audited.
     assert_eq!(call(&fixture, "POST", "/manager/plan/conn/kick", kick).0, 200);
     assert_eq!(seen(&fixture.call_from_afar("POST", "/conn/kick", kick)), fine());
     let all = acts(&fixture, "");

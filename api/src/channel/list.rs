@@ -1,5 +1,5 @@
-//! The lists of a channel (docs/http-api.md#channels): members, deny list (blacklist), allow list
-//! (whitelist). Blank uids are dropped before anything is asked.
+//! A channel's lists (docs/http-api.md#channels): members, deny list (blacklist) and allow list
+//! (whitelist). Blank uids are dropped before the shard sees them.
 
 use jindou_core::{
     channel_info::{List, ListChange, kind},
@@ -44,8 +44,8 @@ body! {
     RecipientsBody { channel_id: String, uids: Vec<String>, }
 }
 
-/// POST /tmpchannel/subscriber_set: who gets the messages of a temporary channel from now on. They
-/// don't belong to it, so they can't write to it.
+/// POST /tmpchannel/subscriber_set: sets the recipients of a temporary channel. They are not
+/// members, so they cannot send to it.
 pub(crate) async fn set_recipients(api: &Api, call: &Call) -> ApiResult {
     let body: RecipientsBody = call.read().map_err(Refusal::Format)?;
     if is_blank(&body.channel_id) {
@@ -62,7 +62,7 @@ pub(crate) async fn set_recipients(api: &Api, call: &Call) -> ApiResult {
     change((api, call), channel, List::Recipients, ListChange::Set, uids, "").await
 }
 
-/// Reads the body of subscriber_add and subscriber_remove; the members that aren't blank.
+/// Parses the body of subscriber_add and subscriber_remove, and returns it with its non-blank uids.
 fn subscribers(api: &Api, call: &Call) -> Result<(SubscriberBody, Vec<Name>), Refusal> {
     let body: SubscriberBody = call.read().map_err(Refusal::Format)?;
     if is_blank(&body.channel_id) {
@@ -70,7 +70,7 @@ fn subscribers(api: &Api, call: &Call) -> Result<(SubscriberBody, Vec<Name>), Re
     }
     check_chars("channel_id", &body.channel_id, "频道ID不能包含特殊字符！")?;
     let mut members = without_blanks(&body.subscribers);
-    // The shard writes them in this order, and would sort a long list while its clients wait.
+    // The shard needs them sorted, and sorting a long list there would stall its clients.
     members.sort_unstable();
     if members.is_empty() {
         return Err(Refusal::Rule("订阅者不能为空！"));
@@ -83,7 +83,7 @@ fn subscribers(api: &Api, call: &Call) -> Result<(SubscriberBody, Vec<Name>), Re
     Ok((body, members))
 }
 
-/// POST /channel/subscriber_add: adds members, makes the channel if there is none.
+/// POST /channel/subscriber_add: adds members, creating the channel if needed.
 pub(crate) async fn subscriber_add(api: &Api, call: &Call) -> ApiResult {
     let (body, members) = subscribers(api, call)?;
     if body.temp_subscriber == 1 {
@@ -132,8 +132,8 @@ pub(crate) async fn whitelist(api: &Api, call: &Call, how: ListChange) -> ApiRes
     change((api, call), channel, List::Allow, how, uids, storage).await
 }
 
-/// Reads and checks a body of the blacklist and whitelist routes. Only the whitelist's add and
-/// remove refuse special characters.
+/// Parses and validates the body of a blacklist or whitelist route. Only whitelist add and remove
+/// reject special characters.
 fn list_body(
     api: &Api,
     call: &Call,
@@ -173,7 +173,7 @@ fn list_body(
     Ok((ChannelId::new(channel_id, channel_type), without_blanks(&uids)))
 }
 
-/// The checks of most list routes.
+/// Validation shared by most list routes.
 fn check_typed(channel_id: &str, channel_type: u8) -> Result<(), Refusal> {
     if channel_id.is_empty() {
         return Err(Refusal::Rule("channel_id不能为空！"));
@@ -221,7 +221,7 @@ pub(crate) async fn read_whitelist(api: &Api, call: &Call) -> ApiResult {
         .map(|(uid, added_ms)| {
             let added = rfc3339(added_ms, api.settings.zone);
             ItemJson {
-                // v2 shows a row id made from the uid; nothing takes it as input.
+                // v2 returns a row ID derived from the uid. No route accepts it as input.
                 id: fnv1a_64(uid.as_bytes()).max(1),
                 uid,
                 created_at: added.clone(),

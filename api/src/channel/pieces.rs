@@ -1,5 +1,5 @@
-//! Long lists of users reach their channel in pieces: whoever shares its shard waits for one of them, not for the
-//! whole list. A call that fails in between has done a part; done again, it does the rest.
+//! Updates long user lists in chunks, so that other work on the shard waits for one chunk at most.
+//! A request that fails midway is partly applied; retrying completes it.
 
 use bytes::Bytes;
 use jindou_core::{
@@ -15,7 +15,8 @@ use crate::api::Api;
 /// Uids that one entry adds or removes.
 const PIECE_MAX: usize = 1_000;
 
-/// Writes flags, if there are any, and new members. With `reset` they are the only ones: the others go last.
+/// Writes the flags, if any, and adds members. With `reset`, all other members are removed
+/// afterwards.
 pub(super) async fn write_channel(
     api: &Api,
     channel: &ChannelId,
@@ -62,12 +63,12 @@ pub(super) async fn change_list(
     result.map_or_else(Reply::Failed, |()| Reply::Done)
 }
 
-/// The requests of one call, one at a time.
+/// Issues the shard requests of one list update sequentially.
 struct Update<'a> {
     api: &'a Api,
     channel: &'a ChannelId,
     list: List,
-    /// Extended whenever the call makes progress.
+    /// Extended whenever the update makes progress.
     deadline_ms: u64,
     has_written: bool,
 }

@@ -1,5 +1,6 @@
-//! Changes of the cluster, for callers with the right to them (`manager/rights.rs`). Judged here is what can be seen at once, so that the caller hears the
-//! real reason; the node that carries it out checks again what may have changed meanwhile.
+//! Cluster changes, for callers with the required permission. Requests are validated against the
+//! current view so that the caller gets a precise error. The executing node rechecks whatever may
+//! have changed since.
 
 use std::net::Ipv6Addr;
 
@@ -35,7 +36,7 @@ body! {
     RecoverBody { node: u64, }
 }
 
-/// Slots by their numbers, group 0 as 65535.
+/// Lists slot numbers; the metadata group is 65535.
 #[derive(Serialize)]
 struct RecoveryJson {
     status: u8,
@@ -47,10 +48,10 @@ struct RecoveryJson {
 /// The longest address, in bytes: a DNS name has up to 253.
 const ADDR_SIZE_MAX: usize = 300;
 
-/// A change that may be made, and what follows from it.
+/// A validated change and its dry-run steps.
 type Judged = Result<(ClusterChange, Vec<Value>), Refusal>;
 
-/// Makes a change, or only tells what it would do.
+/// Executes a change, or only describes it in a dry run.
 async fn carry_out(api: &Api, call: &Call, judged: Judged) -> ApiResult {
     let (change, steps) = judged?;
     if let Some(answer) = plan(call, &steps) {
@@ -60,13 +61,13 @@ async fn carry_out(api: &Api, call: &Call, judged: Judged) -> ApiResult {
     Ok(ok())
 }
 
-/// The voter that leads after an election: the one after the present leader.
+/// The voter that a requested election makes leader: the next after the current one.
 pub fn next_leader(voters: &[NodeId], leader: NodeId) -> Option<NodeId> {
     let others = || voters.iter().copied().filter(|voter| *voter != leader);
     others().find(|voter| *voter > leader).or_else(|| others().next())
 }
 
-/// What becomes of a slot, told of each number that stands for it.
+/// Repeats a dry-run step for each slot of a Raft group.
 fn steps(view: &ClusterView, slot: &SlotView, step: &Value) -> Vec<Value> {
     let numbers = view.numbering().numbers(slot.slot);
     let of_number = |number| {
@@ -79,12 +80,12 @@ fn steps(view: &ClusterView, slot: &SlotView, step: &Value) -> Vec<Value> {
     numbers.map(of_number).collect()
 }
 
-/// A node id as texts have it.
+/// A node ID as a string.
 fn id(node: NodeId) -> String {
     node.0.to_string()
 }
 
-/// POST /cluster/slots/:id/migrate: another node takes a place, or the lead.
+/// POST /cluster/slots/:id/migrate: moves a replica or transfers leadership.
 pub(crate) async fn migrate(api: &Api, call: &Call) -> ApiResult {
     carry_out(api, call, judge_migrate(api, call).await).await
 }
@@ -125,8 +126,8 @@ async fn judge_migrate(api: &Api, call: &Call) -> Judged {
     Ok((ClusterChange::Migrate { slot: slot.slot, from, to }, steps(&view, slot, &step)))
 }
 
-/// POST /cluster/slots/:id/election. Refused where it could only do harm: v2 leaves a slot without
-/// a leader for ever then.
+/// POST /cluster/slots/:id/election. Rejected if it cannot succeed; v2 leaves the slot permanently
+/// leaderless in that case.
 pub(crate) async fn elect(api: &Api, call: &Call) -> ApiResult {
     carry_out(api, call, judge_elect(api, call).await).await
 }
@@ -169,7 +170,7 @@ async fn judge_remove(api: &Api, call: &Call) -> Judged {
         return Err(Refusal::Rule("no other node would be left to take its slots"));
     }
     let held = view.slots.iter().filter(|slot| slot.voters.contains(&node));
-    // Who takes them is decided when they move.
+    // Targets are chosen when the replicas move.
     let moves = held.flat_map(|slot| {
         let what = if slot.leader == Some(node) { "leader_moves" } else { "replica_moves" };
         steps(&view, slot, &json!({"what": what, "from": id(node), "to": null}))
@@ -178,7 +179,7 @@ async fn judge_remove(api: &Api, call: &Call) -> Judged {
     Ok((ClusterChange::Remove { node }, moves.chain([leaves]).collect()))
 }
 
-/// POST /cluster/nodes/:id/keep. A node that isn't leaving stays as it is.
+/// POST /cluster/nodes/:id/keep: cancels a removal. Has no effect on a node that is not leaving.
 pub(crate) async fn keep(api: &Api, call: &Call) -> ApiResult {
     carry_out(api, call, judge_keep(api, call).await).await
 }
@@ -189,7 +190,8 @@ async fn judge_keep(api: &Api, call: &Call) -> Judged {
     Ok((ClusterChange::Keep { node }, vec![json!({"what": "node_stays", "node": id(node)})]))
 }
 
-/// POST /cluster/nodes/:id/drain: it leads nothing from now on, so that it may be stopped at any time.
+/// POST /cluster/nodes/:id/drain: transfers all leadership away, so that the node can be stopped at
+/// any time.
 pub(crate) async fn drain(api: &Api, call: &Call) -> ApiResult {
     carry_out(api, call, judge_drain(api, call).await).await
 }
@@ -200,7 +202,7 @@ async fn judge_drain(api: &Api, call: &Call) -> Judged {
     if status == NodeStatus::Leaving {
         return Err(Refusal::Rule("the node is being removed"));
     }
-    // An older one would give it slots to lead again.
+    // A node on an older release would transfer leadership back.
     if api.node.has_older_nodes() {
         return Err(Refusal::Rule("this is possible when all nodes have this release"));
     }
@@ -218,7 +220,7 @@ async fn judge_drain(api: &Api, call: &Call) -> Judged {
     Ok((ClusterChange::Drain { node }, moves.chain([rests]).collect()))
 }
 
-/// Whether each slot keeps a majority when a node stops.
+/// Whether every Raft group keeps its quorum if `node` stops.
 fn can_do_without(view: &ClusterView, node: NodeId) -> bool {
     view.slots.iter().all(|slot| {
         let lives = |voter: &&NodeId| {
@@ -228,7 +230,7 @@ fn can_do_without(view: &ClusterView, node: NodeId) -> bool {
     })
 }
 
-/// POST /cluster/nodes/:id/resume: it leads its share again.
+/// POST /cluster/nodes/:id/resume: lets a drained node lead again.
 pub(crate) async fn resume(api: &Api, call: &Call) -> ApiResult {
     carry_out(api, call, judge_resume(api, call).await).await
 }
@@ -263,8 +265,8 @@ async fn judge_replace(api: &Api, call: &Call) -> Judged {
     Ok((ClusterChange::Replace { node, addr: addr.to_owned() }, vec![step]))
 }
 
-/// POST /cluster/recover: the majority is lost for ever, this node goes on alone with what it has. The caller names the
-/// node, so that no other one does it by mistake.
+/// POST /cluster/recover: after permanent quorum loss, continues as a single-node cluster with the
+/// local data. The body names the node, which guards against addressing the wrong one.
 pub(crate) async fn recover(api: &Api, call: &Call) -> ApiResult {
     let RecoverBody { node } = call.read()?;
     let own = api.settings.node.0;
@@ -291,8 +293,8 @@ pub(crate) async fn recover(api: &Api, call: &Call) -> ApiResult {
     Ok(value(&RecoveryJson { status: 200, kept, doubtful, lost }))
 }
 
-/// Whether a text is `host:port`: a name, an IPv4 address or an IPv6 address in brackets, and a
-/// port from 1.
+/// Whether a string is `host:port`, with a host name, IPv4 address or bracketed IPv6 address, and a
+/// nonzero port.
 fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     let is_host = match host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')) {

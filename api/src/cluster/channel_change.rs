@@ -1,5 +1,5 @@
-//! Changes of one channel that v2 makes to its Raft group. A channel here has none of its own: it
-//! lives, starts and moves with its slot.
+//! Compatibility routes for v2's per-channel Raft groups. Here a channel has no group of its own:
+//! it starts and moves with its slot.
 
 use super::MigrateBody;
 use crate::{
@@ -7,14 +7,14 @@ use crate::{
     response::{ApiResult, Refusal, ok},
 };
 
-/// Refuses a path whose type is no channel type.
+/// Rejects a path with an invalid channel type.
 fn check_channel(call: &Call) -> Result<(), Refusal> {
     let kind = call.params.text("type").parse::<u8>();
     kind.map(drop).map_err(|_| Refusal::Rule("channel_type: wanted a number from 0 to 255"))
 }
 
-/// POST /cluster/channels/:id/:type/start and /stop. v2's stop unloads a channel until it is used
-/// again, which is what the bounded caches here do by themselves.
+/// POST /cluster/channels/:id/:type/start and /stop. v2's stop unloads a channel until its next
+/// use, which cache eviction does automatically here.
 pub(crate) fn start_or_stop(call: &Call) -> ApiResult {
     check_channel(call)?;
     Ok(ok())

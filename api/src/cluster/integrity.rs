@@ -9,7 +9,7 @@ use crate::{
     response::{ApiResult, Refusal, ok, value},
 };
 
-/// The state of a slot's replicas at one log index.
+/// The state of a Raft group's replicas at one log index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verification {
     pub index: u64,

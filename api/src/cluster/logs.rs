@@ -1,5 +1,5 @@
-//! GET /cluster/logs: a node's log of a slot or of group 0, the newest first (docs/http-api.md#cluster).
-//! What stands in the entries is not shown: messages and tokens do.
+//! GET /cluster/logs: one replica's Raft log, newest first (docs/http-api.md#cluster). Entry
+//! contents are omitted because they include messages and tokens.
 
 use jindou_core::id::{NodeId, SlotId};
 use serde::Serialize;
@@ -11,24 +11,24 @@ use crate::{
     time::seconds,
 };
 
-/// Entries of a page when nothing is said, and at most.
+/// The default and maximum page size.
 const LIMIT_DEFAULT: u64 = 20;
 const LIMIT_MAX: u64 = 200;
-/// `log_type` of the cluster's own state and of slots.
+/// The `log_type` values for the metadata group and for slots.
 const OF_CLUSTER: u64 = 1;
 const OF_SLOT: u64 = 2;
 
-/// Which entries of whose log.
+/// Selects entries from one replica's Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogQuery {
     pub node: NodeId,
-    /// The slot; `None`: group 0.
+    /// `None` selects the metadata group.
     pub slot: Option<SlotId>,
-    /// Only entries with a higher index, the lowest of them.
+    /// Selects the entries immediately after this index.
     pub after: Option<u64>,
-    /// Only entries with a lower index, the highest of them.
+    /// Selects the entries immediately before this index.
     pub before: Option<u64>,
-    /// How many at most.
+    /// The maximum number of entries.
     pub limit: u64,
 }
 
@@ -37,24 +37,24 @@ pub struct LogQuery {
 pub struct LogPage {
     /// Entries, in any order.
     pub entries: Vec<LogEntryView>,
-    /// Up to which index the node has applied.
+    /// The applied index.
     pub applied: u64,
-    /// The last index of its log.
+    /// The last log index.
     pub last: u64,
 }
 
-/// An entry, without what stands in it.
+/// A log entry's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogEntryView {
     pub index: u64,
     pub term: u64,
     /// `blank`, `entry` or `members`.
     pub kind: String,
-    /// Commands in it.
+    /// The number of commands.
     pub commands: u64,
-    /// Bytes of it.
+    /// The size in bytes.
     pub size: u64,
-    /// Unix ms when it was proposed; 0: not known.
+    /// The proposal time in Unix ms, or 0 if unknown.
     pub time_ms: i64,
 }
 
@@ -78,7 +78,7 @@ struct LogJson {
     time_format: String,
 }
 
-/// GET /cluster/logs. `next` asks for what is older than an index, `pre` for what is newer.
+/// GET /cluster/logs. `next` selects entries older than an index, `pre` newer ones.
 pub(crate) async fn logs(api: &Api, call: &Call) -> ApiResult {
     let query = &call.query;
     let view = view(api).await?;
@@ -99,8 +99,8 @@ pub(crate) async fn logs(api: &Api, call: &Call) -> ApiResult {
     let asked = LogQuery { node: node.id, slot, after: index("pre"), before: index("next"), limit };
     let mut page = api.node.logs(asked).await.map_err(Refusal::Told)?;
     page.entries.sort_by_key(|entry| std::cmp::Reverse(entry.index));
-    // What a leader begins with, and changes of members, have no time of their own: that of the entry
-    // behind them is shown. A log without any was begun when the node was.
+    // Blank and membership entries have no timestamp, so they use that of the following entry. If
+    // no entry has one, use the node's start time.
     let now_ms = api.node.now().unix_ms;
     let up_ms = i64::try_from(node.uptime_s.unwrap_or(0)).unwrap_or(0).saturating_mul(1000);
     let known = page.entries.iter().map(|entry| entry.time_ms).find(|time_ms| *time_ms > 0);
@@ -115,7 +115,7 @@ pub(crate) async fn logs(api: &Api, call: &Call) -> ApiResult {
         pre: newest.map_or(0, |entry| entry.index),
         applied: page.applied,
         last: page.last,
-        // Whether there is more the way that was asked for; what is purged is gone.
+        // Whether more entries lie in the requested direction. Purged entries cannot be read.
         more: u8::from(match asked.after {
             Some(_) => newest.is_some_and(|entry| entry.index < page.last),
             None => oldest.is_some_and(|entry| entry.index > 1),

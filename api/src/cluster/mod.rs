@@ -1,9 +1,9 @@
-//! The cluster for operators and the manager's pages: /cluster/… of nodes, slots and their
-//! replicas (docs/http-api.md#cluster), and the changes of it.
+//! Cluster status and administration: the /cluster routes for nodes, slots and replicas
+//! (docs/http-api.md#cluster).
 //!
-//! Any node answers with what it finds out itself, so nothing is forwarded and nothing can go round
-//! in a circle. `view` is what the node says, `nodes` and `slots` write it as v2 does, `change`
-//! judges what is asked to be changed.
+//! Each node responds from its own view, so HTTP requests are never forwarded and cannot loop.
+//! `view` defines that view, `nodes` and `slots` render it in v2's format, and `change` validates
+//! changes.
 
 pub(crate) mod change;
 pub(crate) mod channel_change;
@@ -28,7 +28,7 @@ pub use self::view::{
 
 use crate::{api::Api, response::Refusal};
 
-/// What this node sees, with nodes and slots in order.
+/// This node's view of the cluster, with nodes and Raft groups sorted.
 pub(crate) async fn view(api: &Api) -> Result<ClusterView, Refusal> {
     let mut view = api.node.cluster().await.map_err(Refusal::Told)?;
     view.nodes.sort_by_key(|node| node.id);
@@ -36,7 +36,7 @@ pub(crate) async fn view(api: &Api) -> Result<ClusterView, Refusal> {
     Ok(view)
 }
 
-/// The number that a text names, and its slot.
+/// Parses a slot number and finds its Raft group.
 fn slot_of<'a>(view: &'a ClusterView, text: &str) -> Result<(u16, &'a SlotView), Refusal> {
     let number = text.parse().ok();
     let found = number.and_then(|number| Some((number, view.numbering().numbered(number)?)));
@@ -44,23 +44,22 @@ fn slot_of<'a>(view: &'a ClusterView, text: &str) -> Result<(u16, &'a SlotView),
     found.ok_or(Refusal::Rule("slot not found"))
 }
 
-/// The member that a text names.
+/// Parses a node ID and finds the member.
 fn node_of<'a>(view: &'a ClusterView, text: &str) -> Result<&'a NodeView, Refusal> {
     let id = text.parse().ok().map(NodeId);
     id.and_then(|id| view.member(id)).ok_or(Refusal::Rule("node not found"))
 }
 
-/// A node id as v2 writes it: 0 for none.
+/// A node ID in v2's format: 0 for none.
 fn number(node: Option<NodeId>) -> u64 {
     node.map_or(0, |node| node.0)
 }
 
-/// Node ids as numbers.
 fn numbers(nodes: &[NodeId]) -> Vec<u64> {
     nodes.iter().map(|node| node.0).collect()
 }
 
-/// For fields that v2 leaves out when they are zero.
+/// For fields that v2 omits when zero.
 pub(crate) fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

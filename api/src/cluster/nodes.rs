@@ -1,5 +1,5 @@
-//! The members: /cluster/nodes, /cluster/simpleNodes, /cluster/node, and the document of the whole
-//! cluster: /cluster/info.
+//! Cluster members (/cluster/nodes, /cluster/simpleNodes, /cluster/node) and the full topology
+//! (/cluster/info).
 
 use serde::Serialize;
 
@@ -42,7 +42,7 @@ struct NodeJson<'a> {
     status_format: &'static str,
 }
 
-/// A slot that a node is being given; `from` is who sends it the data.
+/// A slot that is moving to a node. `from` sends the data.
 #[derive(Serialize)]
 struct ImportJson {
     slot_id: u16,
@@ -52,7 +52,7 @@ struct ImportJson {
 }
 
 impl<'a> NodeJson<'a> {
-    /// What the cluster's document says of a node.
+    /// Only the fields known from cluster metadata.
     fn simple(view: &ClusterView, node: &'a NodeView) -> Self {
         let (status, status_format) = status(node.status);
         Self {
@@ -76,7 +76,7 @@ impl<'a> NodeJson<'a> {
         }
     }
 
-    /// The same with what the node says of itself.
+    /// Adds the fields that the node itself reports.
     fn full(view: &ClusterView, node: &'a NodeView) -> Self {
         let is_taking = |(_, slot): &(u16, &SlotView)| slot.learners.contains(&node.id);
         let imports: Vec<_> = view
@@ -104,7 +104,8 @@ impl<'a> NodeJson<'a> {
     }
 }
 
-/// What a node runs. v2.2.5 leaves its own version empty, and a lone node has nobody to differ from.
+/// The node's version. Empty in a single-node cluster, where versions cannot differ: v2.2.5 leaves
+/// its own empty.
 fn version<'a>(view: &ClusterView, node: &'a NodeView) -> &'a str {
     node.app_version.as_deref().filter(|_| view.nodes.len() > 1).unwrap_or_default()
 }
@@ -114,7 +115,7 @@ fn role(node: &NodeView) -> u8 {
     u8::from(!node.votes)
 }
 
-/// A status in v2's numbers and words. That a node leaves, or leads nothing, v2 has no word for.
+/// v2's status code and label. `Leaving` and `Drained` are extensions.
 fn status(status: NodeStatus) -> (u8, &'static str) {
     match status {
         NodeStatus::Joining => (2, "加入中"),
@@ -130,14 +131,14 @@ struct Total<T> {
     data: Vec<T>,
 }
 
-/// GET /cluster/nodes: all members by id, those that did not answer included.
+/// GET /cluster/nodes: all members by ID, including unreachable ones.
 pub(crate) async fn nodes(api: &Api) -> ApiResult {
     let view = view(api).await?;
     let data: Vec<_> = view.nodes.iter().map(|node| NodeJson::full(&view, node)).collect();
     Ok(value(&Total { total: data.len(), data }))
 }
 
-/// GET /cluster/simpleNodes: the same without what only the nodes themselves know.
+/// GET /cluster/simpleNodes: all members, without their self-reported fields.
 pub(crate) async fn simple_nodes(api: &Api) -> ApiResult {
     let view = view(api).await?;
     let data: Vec<_> = view.nodes.iter().map(|node| NodeJson::simple(&view, node)).collect();
@@ -151,7 +152,7 @@ pub(crate) async fn node(api: &Api) -> ApiResult {
     Ok(value(&NodeJson::full(&view, node)))
 }
 
-/// The cluster's document, as protobuf writes JSON: what is zero is left out.
+/// The cluster topology in protobuf's JSON style: zero values are omitted.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct InfoJson<'a> {
@@ -169,13 +170,13 @@ struct InfoJson<'a> {
     nodes: Vec<InfoNodeJson<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     slots: Vec<InfoSlotJson>,
-    /// Not v2's: the metadata group, in a cluster of several nodes.
+    /// Extension: the metadata group of a multi-node cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     metadata: Option<InfoSlotJson>,
-    /// Not v2's: what must come back before writes are taken again.
+    /// Extension: describes what must recover before writes resume.
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<&'a str>,
-    /// Not v2's: the members on the other side of a history fork.
+    /// Extension: the members on the other side of a history fork.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     diverged: Vec<u64>,
 }
@@ -198,10 +199,10 @@ struct InfoNodeJson<'a> {
     status: u8,
     #[serde(skip_serializing_if = "is_zero")]
     created_at: i64,
-    /// Not v2's: it has reached its disk reserve.
+    /// Extension: the node has reached its disk reserve.
     #[serde(skip_serializing_if = "is_zero")]
     disk_low: bool,
-    /// Not v2's: what it runs. A lone node has nobody to differ from.
+    /// Extension: the node's version. Omitted in a single-node cluster.
     #[serde(skip_serializing_if = "str::is_empty")]
     app_version: &'a str,
 }
@@ -219,23 +220,23 @@ struct InfoSlotJson {
     replicas: Vec<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     learners: Vec<u64>,
-    /// Not v2's: which of the replicas have lost their copy.
+    /// Extension: replicas that have lost their data.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     empty: Vec<u64>,
     #[serde(skip_serializing_if = "is_zero")]
     status: u8,
-    /// Not v2's: its voters or its leader are being changed.
+    /// Extension: a membership or leader change is in progress.
     #[serde(skip_serializing_if = "is_zero")]
     changing: bool,
-    /// Not v2's: replicas that are seconds behind.
+    /// Extension: replicas that are seconds behind.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     lagging: Vec<u64>,
-    /// Not v2's: the leader makes no progress.
+    /// Extension: the leader makes no progress.
     #[serde(skip_serializing_if = "is_zero")]
     stalled: bool,
 }
 
-/// GET /cluster/info: the whole document.
+/// GET /cluster/info: the full topology.
 pub(crate) async fn info(api: &Api) -> ApiResult {
     let view = view(api).await?;
     let nodes = view
@@ -270,7 +271,7 @@ pub(crate) async fn info(api: &Api) -> ApiResult {
         version: view.version,
         slot_count: view.slot_count,
         slot_replica_count: view.replica_count,
-        // A channel lives in its slot.
+        // A channel shares the replicas of its slot.
         channel_replica_count: view.replica_count,
         term: view.term,
         nodes,

@@ -18,7 +18,7 @@ struct SlotJson {
     log_index: u64,
     status: u8,
     status_format: &'static str,
-    /// Not v2's; absent for a healthy slot.
+    /// Extension; absent for a healthy slot.
     #[serde(skip_serializing_if = "Option::is_none")]
     health: Option<&'static str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -49,7 +49,7 @@ impl SlotJson {
     }
 }
 
-/// A slot's state in v2's numbers and words. While a new copy catches up v2 shows nothing special.
+/// v2's status code and label for a slot. v2 has no status for a learner that is catching up.
 pub(super) fn status(slot: &SlotView) -> (u8, &'static str) {
     if slot.leader.is_none() {
         (1, "候选中")
@@ -60,7 +60,7 @@ pub(super) fn status(slot: &SlotView) -> (u8, &'static str) {
     }
 }
 
-/// GET /cluster/slots: those of `ids=1,2`, in that order; none without it.
+/// GET /cluster/slots: the slots listed in `ids=1,2`, in that order. Empty without `ids`.
 pub(crate) async fn slots(api: &Api, call: &Call) -> ApiResult {
     let ids = call.query.text("ids");
     if ids.is_empty() {
@@ -102,7 +102,7 @@ struct ConfigJson {
     applied_index: u64,
 }
 
-/// The slot that the path names, what the cluster is, and what the slot's replicas say, by node.
+/// Loads the slot in the path, the cluster view, and the slot's replicas sorted by node.
 async fn slot_and_replicas(
     api: &Api,
     call: &Call,
@@ -115,7 +115,7 @@ async fn slot_and_replicas(
     Ok(((id, slot), view, replicas))
 }
 
-/// GET /cluster/slots/:id/config. A node without a replica has no log of it: 0.
+/// GET /cluster/slots/:id/config. Local indexes are 0 on a node without a replica.
 pub(crate) async fn config(api: &Api, call: &Call) -> ApiResult {
     let ((id, slot), view, replicas) = slot_and_replicas(api, call).await?;
     let of = |node| replicas.iter().find(|replica| Some(replica.node) == node);
@@ -131,14 +131,14 @@ pub(crate) async fn config(api: &Api, call: &Call) -> ApiResult {
     }))
 }
 
-/// A replica as its own node writes it.
+/// A replica as reported by its own node.
 #[derive(Serialize)]
 struct LocalReplicaJson {
     replica_id: u64,
     leader_id: u64,
     running: u8,
     last_log_seq: u64,
-    /// When the last entry was made, in ns: entries have no time here, so 0.
+    /// The time of the last entry in ns. Not tracked here, so always 0.
     last_log_time: u64,
     term: u64,
     applied_index: u64,
@@ -171,7 +171,7 @@ impl LocalReplicaJson {
     }
 }
 
-/// GET /cluster/slots/:id/replicas: those that answered.
+/// GET /cluster/slots/:id/replicas: the replicas that responded.
 pub(crate) async fn replicas(api: &Api, call: &Call) -> ApiResult {
     let (_, view, replicas) = slot_and_replicas(api, call).await?;
     let list: Vec<_> = replicas
@@ -190,7 +190,7 @@ pub(crate) async fn replicas(api: &Api, call: &Call) -> ApiResult {
     Ok(value(&list))
 }
 
-/// GET /cluster/slots/:id/localReplica: this node's.
+/// GET /cluster/slots/:id/localReplica: this node's replica.
 pub(crate) async fn local_replica(api: &Api, call: &Call) -> ApiResult {
     let (_, view, replicas) = slot_and_replicas(api, call).await?;
     let own = replicas.iter().find(|replica| replica.node == view.node);

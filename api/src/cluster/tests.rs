@@ -37,7 +37,7 @@ pub(crate) fn slot_view(slot: u16, leader: u64, voters: &[u64]) -> SlotView {
     }
 }
 
-/// Three nodes, three slots, told out of order.
+/// Three nodes and three slots, unsorted.
 pub(crate) fn three() -> ClusterView {
     ClusterView {
         node: NodeId(1001),
@@ -58,7 +58,7 @@ pub(crate) fn three() -> ClusterView {
     }
 }
 
-/// A node alone with one slot.
+/// A single node with one slot.
 fn alone() -> ClusterView {
     let node = NodeView { slot_count: 1, ..node_view(1001) };
     let slots = vec![slot_view(0, 1001, &[1001])];
@@ -217,7 +217,7 @@ fn replicas_tell_how_far_they_are() {
         fixture.get("/cluster/slots/1/localReplica"),
         (200, format!("{{{}}}", local(1001, 1, 101)))
     );
-    // Nobody answered: what is known without them.
+    // No replica responded, so only the cluster view is used.
     let fixture = with(Ok(Vec::new()));
     let rest = r#""log_max_index":0,"leader_log_max_index":41,"applied_index":0}"#;
     assert_eq!(fixture.get("/cluster/slots/1/config"), (200, format!("{head}{rest}")));
@@ -329,7 +329,7 @@ fn nodes_are_removed_kept_and_replaced() {
         fixture.post("/cluster/nodes/1003/replace", r#"{"addr":" 10.0.0.7:11110 "}"#),
         fine()
     );
-    // The same address again is no error.
+    // Repeating the current address is not an error.
     assert_eq!(fixture.post("/cluster/nodes/1003/replace", r#"{"addr":"10.0.0.3:11110"}"#), fine());
     let replace = |addr: &str| ClusterChange::Replace { node: NodeId(1003), addr: addr.to_owned() };
     assert_eq!(
@@ -388,7 +388,7 @@ fn a_drained_node_leads_nothing_until_it_is_told_to() {
     let refused = err("migrateTo is a node that is drained");
     assert_eq!(drained.post("/cluster/slots/1/migrate", to_it), refused);
     assert_eq!(plan_of(&drained, "slots/1/election")["plan"][0]["to"], "1001");
-    // With the third away nobody is left to lead.
+    // With the third node offline, no other node can lead.
     view.nodes[1].online = false;
     let fixture = seeing(view);
     let refused = err("no other node can lead all of its slots");
@@ -527,7 +527,7 @@ fn logs_are_paged_from_the_newest_and_tell_no_content() {
         entry(2)
     );
     assert_eq!((status, body), (200, expected));
-    // The first one has no time of its own.
+    // The first entry has no timestamp.
     let (_, body) = fixture.get("/cluster/logs?node_id=1002&log_type=1&limit=3");
     assert_eq!(body.matches("2025-01-01 00:00:00").count(), 3, "{body}");
     let page = |query: &str| -> (u64, Vec<u64>) {

@@ -1,103 +1,100 @@
-//! The cluster as a node sees it, and what may be changed about it: the words that the API and
-//! the wiring share.
+//! Types shared by the API and the node wiring: a node's view of the cluster, and cluster changes.
 
 use jindou_core::id::{NodeId, SlotId, Slots};
 
-/// The cluster as one node could find out just now. Nodes that did not answer in time are offline;
-/// what they lead is as the others know it.
+/// One node's current view of the cluster. Nodes that time out are marked offline, and the Raft
+/// groups they lead are described by the other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterView {
-    /// The node that looked.
+    /// The node that built this view.
     pub node: NodeId,
-    /// Grows with every change of the cluster's document: the applied index of group 0.
+    /// The applied index of the metadata group, which grows with every metadata change.
     pub version: u64,
-    /// How many slots callers see: several may be one here.
+    /// The number of slots. Several may share a Raft group.
     pub slot_count: u16,
-    /// Copies that each slot shall have once there are nodes enough: as configured, else 3, from
-    /// five nodes on 5. A single node tells 3 too, as v2 does.
+    /// The target replication factor, given enough nodes: as configured, otherwise 3, or 5 with
+    /// five or more nodes. A single node also reports 3, as in v2.
     pub replica_count: u16,
-    /// The leader of group 0; `None`: not known.
+    /// The leader of the metadata group, if known.
     pub leader: Option<NodeId>,
-    /// The term of group 0.
+    /// The term of the metadata group.
     pub term: u64,
-    /// The members, one each, in any order. A removed node is not among them.
+    /// The members, in any order, excluding removed nodes.
     pub nodes: Vec<NodeView>,
-    /// The slots, one each, in any order.
+    /// The Raft groups, in any order.
     pub slots: Vec<SlotView>,
     /// The metadata group.
     pub metadata: SlotView,
     /// Nodes that have reached their disk reserve.
     pub disk_low: Vec<NodeId>,
-    /// What must come back before writes are taken again, in a sentence; `None`: nothing.
+    /// If writes are blocked, describes what must recover before they resume.
     pub missing: Option<String>,
 }
 
-/// What became of the slots when the majority was given up ([`crate::Node::recover`]).
+/// The outcome of a forced recovery from quorum loss ([`crate::Node::recover`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// Slots of which the node had a replica.
+    /// Raft groups with a local replica.
     pub kept: Vec<SlotId>,
-    /// Those of them whose replica had lost its log before, and may lack much.
+    /// Retained groups whose replica had previously lost its log and may lack much data.
     pub doubtful: Vec<SlotId>,
-    /// Slots that begin anew, with nothing.
+    /// Raft groups that restart empty.
     pub lost: Vec<SlotId>,
 }
 
-/// How far a node is in.
+/// A node's membership state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeStatus {
-    /// Known, and not yet a full member.
+    /// Registered, but not yet a full member.
     Joining,
     /// A member.
     Joined,
-    /// Told to go; it hands over what it holds.
+    /// Being removed; its replicas are moving to other nodes.
     Leaving,
-    /// A member that leads nothing until it is told otherwise.
+    /// A member that leads no Raft group until it is resumed.
     Drained,
 }
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeView {
-    /// Its number.
     pub id: NodeId,
-    /// `host:port` at which the others reach it; empty: it can't be reached.
+    /// The peer address as `host:port`; empty if it has none.
     pub addr: String,
     /// Base URL of its HTTP API; may be empty.
     pub api_url: String,
-    /// Whether it answered.
+    /// Whether the node responded.
     pub online: bool,
-    /// How far it is in.
     pub status: NodeStatus,
-    /// Unix seconds when it was first known; 0: not known.
+    /// The registration time in Unix seconds, or 0 if unknown.
     pub created_at: i64,
-    /// Slots of which it is a voter, as callers count them.
+    /// The number of slots for which it is a voter.
     pub slot_count: u32,
-    /// Slots that it leads, as callers count them.
+    /// The number of slots that it leads.
     pub leader_count: u32,
-    /// Seconds since its process started; `None`: it did not say.
+    /// The process uptime, if reported.
     pub uptime_s: Option<u64>,
-    /// The version that it runs; `None`: it did not say.
+    /// The software version, if reported.
     pub app_version: Option<String>,
-    /// Whether it may hold slots and vote; one that may not only holds connections.
+    /// Whether it may hold replicas and vote. Otherwise it only serves connections.
     pub votes: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotView {
     pub slot: SlotId,
-    /// Its leader; `None`: nobody is known to lead it.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
     pub term: u64,
-    /// The nodes with a vote, in the order of preference.
+    /// Voters in order of preference.
     pub voters: Vec<NodeId>,
-    /// The nodes that are being brought up to date.
+    /// Non-voting replicas that are catching up.
     pub learners: Vec<NodeId>,
-    /// Nodes with a vote that have lost their copy: it is made anew.
+    /// Voters that lost their data and are being rebuilt.
     pub empty: Vec<NodeId>,
     /// The last index of the leader's log.
     pub last: u64,
-    /// Whether its voters or its leader are being changed.
+    /// Whether a membership or leader change is in progress.
     pub changing: bool,
     /// Members that are seconds behind the leader.
     pub lagging: Vec<NodeId>,
@@ -105,64 +102,61 @@ pub struct SlotView {
     pub is_stalled: bool,
 }
 
-/// What a replica takes itself for.
+/// A replica's self-reported Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaRole {
     Leader,
-    /// It follows, with a vote.
+    /// A voting follower.
     Follower,
-    /// It follows, without a vote.
+    /// A non-voting follower.
     Learner,
-    /// It stands for election.
     Candidate,
 }
 
-/// One node's replica of a slot, as that node tells it.
+/// One replica of a Raft group, as reported by its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaView {
     pub node: NodeId,
-    /// Whom it takes for the leader.
+    /// The leader according to this replica.
     pub leader: Option<NodeId>,
     pub term: u64,
     /// The last index of its log.
     pub last: u64,
-    /// Up to which index it has applied.
+    /// The applied index.
     pub applied: u64,
-    /// Up to which index it knows to be committed.
+    /// The commit index.
     pub committed: u64,
-    /// What it takes itself for.
     pub role: ReplicaRole,
-    /// Whether it works; false: it has stopped after an error.
+    /// False if the replica has stopped after an error.
     pub running: bool,
 }
 
-/// A change of the cluster. Answered when it is committed (or, for an election, asked for); what
-/// follows from it, such as moving data, may take long.
+/// A cluster change. It is acknowledged once committed (or, for an election, requested). The
+/// resulting work, such as moving data, may take much longer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterChange {
-    /// A node takes another one's place in a slot. Where both are voters and `from` leads, `to`
-    /// takes the lead only.
+    /// Moves a replica between nodes. If both are voters and `from` leads, only transfers
+    /// leadership.
     Migrate {
         slot: SlotId,
-        /// The node that gives.
+        /// The source node.
         from: NodeId,
-        /// The node that takes.
+        /// The target node.
         to: NodeId,
     },
     /// This node stops waiting for its peers to confirm its copied data directory.
     ConfirmDirectory,
-    /// A slot chooses its leader anew.
+    /// Elects a new leader for a Raft group.
     Elect { slot: SlotId },
-    /// A node hands over what it holds, then it is no member any more.
+    /// Moves a node's replicas away, then removes it from the cluster.
     Remove { node: NodeId },
-    /// A node that is leaving stays.
+    /// Cancels a node's removal.
     Keep { node: NodeId },
-    /// A node leads nothing from now on, and keeps its copies.
+    /// Transfers all leadership away from a node, which keeps its replicas.
     Drain { node: NodeId },
-    /// A node leads its share again.
+    /// Lets a drained node lead again.
     Resume { node: NodeId },
-    /// A node is from now on found at another address: it moved, or an empty machine takes the
-    /// place of a dead one.
+    /// Changes a node's address, because it moved or an empty machine replaces it.
     Replace {
         node: NodeId,
         /// `host:port`.
@@ -179,13 +173,13 @@ impl ClusterView {
         self.slots.iter().find(|slot| slot.slot == id)
     }
 
-    /// The numbers by which callers know the slots.
+    /// The mapping of slots to Raft groups.
     pub fn numbering(&self) -> Slots {
         let count = u16::try_from(self.slots.len()).unwrap_or(u16::MAX);
         Slots { count, number_count: self.slot_count }
     }
 
-    /// The slots as callers count them.
+    /// Each slot number with its Raft group.
     pub fn numbered(&self) -> impl Iterator<Item = (u16, &SlotView)> {
         let numbering = self.numbering();
         let known = move |number| Some((number, self.slot(numbering.numbered(number)?)?));
@@ -197,7 +191,7 @@ impl ClusterView {
         self.is_online(voter) && !slot.empty.contains(&voter) && !slot.lagging.contains(&voter)
     }
 
-    /// Whether a slot has fewer in-sync replicas than the cluster's nodes should give it.
+    /// Whether a Raft group has fewer in-sync replicas than the cluster's size calls for.
     pub fn is_degraded(&self, slot: &SlotView) -> bool {
         let holders =
             self.nodes.iter().filter(|node| node.votes && node.status != NodeStatus::Leaving);
@@ -205,7 +199,7 @@ impl ClusterView {
         in_sync.count() < holders.count().min(self.replica_count.into())
     }
 
-    /// Whether a node is a member that answered.
+    /// Whether a node is a member and responded.
     pub fn is_online(&self, id: NodeId) -> bool {
         self.member(id).is_some_and(|node| node.online)
     }

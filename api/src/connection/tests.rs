@@ -22,8 +22,8 @@ fn connection(shard: u16, place: u32, uid: &str, age: i64) -> ConnectionInfo {
     }
 }
 
-/// Two shards: `b` came first, on the second one; then `a` and `a`'s second device; one socket has
-/// not sent CONNECT.
+/// Two shards. `b` connected first, on shard 1, followed by two devices of `a`. One socket has not
+/// sent CONNECT.
 fn node() -> Fixture {
     Fixture::answers(|target, request| match request {
         _ if matches!(target, Target::Node(NodeId(77), _)) => Reply::Failed(Failure::NoLeader),

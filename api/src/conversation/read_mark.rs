@@ -1,4 +1,4 @@
-//! Up to where a user has read a conversation, or has deleted it (docs/messages.md#read-positions).
+//! Read and deletion positions of conversations (docs/messages.md#read-positions).
 
 use jindou_core::{
     id::{ChannelId, Name},
@@ -24,11 +24,11 @@ body! {
     }
 }
 
-/// One conversation, as the three routes name it.
+/// The validated body of the three routes.
 struct Named {
     uid: Name,
     channel: ChannelId,
-    /// What the user has seen last; 0: the client does not say.
+    /// The last seq that the user has seen, or 0 if not given.
     seen: u64,
     unread: i64,
 }
@@ -49,14 +49,14 @@ impl Named {
         Ok(Self { uid: body.uid.into(), channel, seen, unread })
     }
 
-    /// The last message that the call is about: a call may have waited for its network, and nobody has
-    /// seen what came meanwhile.
+    /// The last seq that the request covers. A delayed request must not affect newer messages that
+    /// the user has not seen.
     fn reach(&self, last: u64) -> u64 {
         if self.seen == 0 { last } else { last.min(self.seen) }
     }
 }
 
-/// POST /conversations/clearUnread: everything is read, or everything up to `message_seq`.
+/// POST /conversations/clearUnread: marks all messages as read, or those up to `message_seq`.
 pub(crate) async fn clear_unread(api: &Api, call: &Call) -> ApiResult {
     let named = Named::read(api, call, "uid cannot be empty")?;
     let until_ms = api.until_ms();
@@ -65,8 +65,8 @@ pub(crate) async fn clear_unread(api: &Api, call: &Call) -> ApiResult {
     read_to(api, named, seq, until_ms).await
 }
 
-/// POST /conversations/setUnread: everything but the last `unread` messages is read, of those up to
-/// `message_seq`.
+/// POST /conversations/setUnread: of the messages up to `message_seq`, marks all but the last
+/// `unread` as read.
 pub(crate) async fn set_unread(api: &Api, call: &Call) -> ApiResult {
     let named = Named::read(api, call, "UID cannot be empty")?;
     let until_ms = api.until_ms();
@@ -75,8 +75,8 @@ pub(crate) async fn set_unread(api: &Api, call: &Call) -> ApiResult {
     read_to(api, named, seq, until_ms).await
 }
 
-/// The read position that leaves `unread` messages. More than there are, or a negative count,
-/// leave one.
+/// The read position that leaves `unread` messages unread. A negative or excessive count leaves
+/// one.
 fn read_position(last: u64, unread: i64) -> u64 {
     match u64::try_from(unread) {
         Ok(unread) if unread <= last => last - unread,
@@ -84,7 +84,7 @@ fn read_position(last: u64, unread: i64) -> u64 {
     }
 }
 
-/// Moves the read position on. 0 moves nothing and makes no row.
+/// Advances the read position. Seq 0 is a no-op and creates no row.
 async fn read_to(api: &Api, named: Named, seq: u64, until_ms: u64) -> ApiResult {
     if seq == 0 {
         return Ok(ok());
@@ -94,7 +94,7 @@ async fn read_to(api: &Api, named: Named, seq: u64, until_ms: u64) -> ApiResult 
     done(&api.node.ask_by(until_ms, Target::Id(uid), request).await, "")
 }
 
-/// POST /conversations/delete: hides what there is now, or what there is up to `message_seq`.
+/// POST /conversations/delete: hides all current messages, or those up to `message_seq`.
 pub(crate) async fn delete(api: &Api, call: &Call) -> ApiResult {
     let named = Named::read(api, call, "Uid cannot be empty")?;
     let until_ms = api.until_ms();

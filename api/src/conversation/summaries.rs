@@ -1,5 +1,5 @@
-//! What channels have for a user: one question to each shard that leads some of them, for what it has
-//! in memory, and one to each slot for the rest.
+//! Fetches channel summaries for a user: one request to each leader shard for cached summaries,
+//! then one per Raft group for the rest.
 
 use std::collections::BTreeMap;
 
@@ -16,21 +16,21 @@ use crate::{
     response::{RESPONSE_SIZE_MAX, Refusal},
 };
 
-/// How many recent messages a channel shows at most.
+/// The maximum number of recent messages per channel.
 const RECENT_COUNT_MAX: usize = 10_000;
-/// How many all channels of an answer show together, at most.
+/// The maximum number of recent messages per response.
 pub(crate) const RECENT_TOTAL_MAX: usize = 100_000;
-/// How long shards may take for what they have in memory, before slots are asked.
+/// The timeout for cached summaries, after which the Raft groups are queried.
 const KNOWN_MS_MAX: u64 = 500;
 
 pub(crate) const NO_RECENTS: &str = "获取最近消息失败！";
 
-/// What the channels have above their bounds for the user, in the order of the question.
+/// Fetches a summary for each query, in order.
 ///
-/// An answer of a slot has a bound in bytes and leaves out what lies beyond it. A channel that has something
-/// and shows nothing is asked again for its newest message, so that no conversation is missing from
-/// a list because others are large. Then older messages are added while there is room. Only when the newest
-/// messages alone are too long for an answer the rest shows nothing but its last seq.
+/// A Raft group's reply is truncated at a size limit. A channel whose messages were all cut off is
+/// queried again for its newest one, so that large conversations cannot hide others. Older messages
+/// are then added while they fit. Only if the newest messages alone exceed the response limit do
+/// the remaining channels report just their last seq.
 pub(crate) async fn summaries(
     api: &Api,
     uid: &Name,
@@ -70,7 +70,8 @@ pub(crate) async fn summaries(
     Ok(summaries)
 }
 
-/// Adds what the answers of slots had no room for, as far as this one has. Whoever does not answer leaves it out.
+/// Adds older messages that were truncated from replies, while they fit in the response. Stops at
+/// the first failed request.
 async fn add_older(api: &Api, queries: &[SummaryQuery], summaries: &mut [Summary], until_ms: u64) {
     let mut size = content_size(summaries.iter().flat_map(|summary| &summary.recents));
     for (query, summary) in queries.iter().zip(summaries) {
@@ -99,7 +100,7 @@ fn content_size<'a>(messages: impl IntoIterator<Item = &'a SharedMessage>) -> us
     messages.into_iter().map(|message| message.payload.len()).sum()
 }
 
-/// Whether there is room for more content, if need be without all but the newest messages.
+/// Drops all but each channel's newest message if necessary. Returns whether more content fits.
 fn make_room(summaries: &mut [Summary], size_max: usize) -> bool {
     let has_room = |summaries: &[Summary]| {
         content_size(summaries.iter().flat_map(|summary| &summary.recents)) < size_max
@@ -110,10 +111,10 @@ fn make_room(summaries: &mut [Summary], size_max: usize) -> bool {
     has_room(summaries)
 }
 
-/// What shards have in memory of the channels that they lead, with one question to each.
+/// Fetches cached summaries with one request per leader shard.
 async fn known_summaries(api: &Api, uid: &Name, queries: &[SummaryQuery]) -> Vec<Option<Summary>> {
     let mut known: Vec<Option<Summary>> = queries.iter().map(|_| None).collect();
-    // A single slot answers from memory too.
+    // A single request to the Raft group uses the cache too.
     if queries.len() < 2 {
         return known;
     }
@@ -135,7 +136,7 @@ async fn known_summaries(api: &Api, uid: &Name, queries: &[SummaryQuery]) -> Vec
         (places, api.node.ask_by(until_ms, Target::Node(home.node, home.shard), request).await)
     });
     for (places, reply) in join_all(asked).await {
-        // Whatever a shard can't say, the slots will.
+        // Misses are fetched from the Raft groups later.
         let Reply::KnownSummaries(of_home) = reply else { continue };
         for (place, summary) in places.into_iter().zip(of_home) {
             if let Some(known) = known.get_mut(place) {
@@ -146,7 +147,7 @@ async fn known_summaries(api: &Api, uid: &Name, queries: &[SummaryQuery]) -> Vec
     known
 }
 
-/// Asks each slot once for the queries at these places.
+/// Runs the queries at the given indexes, with one request per Raft group.
 async fn ask_summaries(
     api: &Api,
     (uid, until_ms): (&Name, u64),

@@ -20,10 +20,10 @@ use crate::{
 };
 use summaries::NO_RECENTS;
 
-/// A channel of the fake: its last seq, and the last one that the reader wrote.
+/// Mock channels, each with its last seq and the last seq that the reader sent.
 type Logs = Vec<(ChannelId, u64, u64)>;
 
-/// Rows of one user, and logs; recents are written by `a` but for the reader's own last one.
+/// One user's rows and channel logs. `a` sent every message except the reader's own last one.
 pub(super) fn world(rows: Vec<(ChannelId, Conversation)>, logs: Logs) -> Fixture {
     Fixture::answers(answers(rows, logs))
 }
@@ -70,7 +70,7 @@ pub(super) fn person(a: &str, b: &str) -> ChannelId {
     read_channel(a, b, 1)
 }
 
-/// What a sync shows: id, unread, last seq, read seq, seqs of recents.
+/// Syncs and returns each item's ID, unread count, last seq, read seq and recent seqs.
 fn shown(fixture: &Fixture, body: &str) -> Vec<(String, u64, u64, u64, Vec<u64>)> {
     let (status, text) = fixture.post("/conversation/sync", body);
     assert_eq!(status, 200, "{text}");
@@ -227,7 +227,7 @@ fn pages_cut_the_list() {
 
 #[test]
 fn a_list_that_is_cut_has_the_newest_messages_whatever_was_touched_last() {
-    // The one with the most messages has the newest one.
+    // The channel with the most messages has the newest one.
     let counts = [3, 9, 1, 0, 7, 8, 5];
     let groups: Vec<_> = (0..counts.len()).map(|n| group(&format!("g{n}"))).collect();
     let rows: Vec<_> = groups.iter().map(|group| (group.clone(), row(0, 0))).collect();
@@ -307,7 +307,7 @@ fn failures_have_their_texts() {
 fn conversations_beyond_the_bound_in_bytes_are_asked_again() {
     let rows: Vec<_> = (0..5).map(|n| (group(&format!("g{n}")), row(0, 0))).collect();
     let logs: Logs = rows.iter().map(|(channel, _)| (channel.clone(), 6, 0)).collect();
-    // A shard shows two messages per answer, whatever is asked.
+    // The shard returns at most two messages per reply.
     let bounded = move |bound: usize| {
         let (rows, logs) = (rows.clone(), logs.clone());
         Fixture::answers(move |_, request| match request {
@@ -358,7 +358,7 @@ fn leaders_are_asked_for_what_they_know_and_slots_for_the_rest() {
         }
         other => unreachable!("{other:?}"),
     };
-    // Of three shards one is on a node that is away, and some slots have no leader.
+    // One of three shards is on an offline node, and some Raft groups have no leader.
     let home = |slot: u16| ShardAddr { node: NodeId(5 + u64::from(slot % 3)), shard: ShardId(0) };
     let fixture = Fixture::configured(answer, |node, _| {
         node.homes = (0..64).map(|slot| (slot % 8 != 0).then(|| home(slot))).collect();
@@ -380,8 +380,8 @@ fn a_shard_that_answers_too_little_is_noticed() {
 }
 
 proptest! {
-    /// Whatever the rows and logs are: the newest message comes first, one question goes to each
-    /// shard at most, and unread is exactly what lies above the read position (G10).
+    /// For any rows and logs: the newest message comes first, each Raft group gets at most one
+    /// request, and exactly the messages above the read position are unread (G10).
     #[test]
     fn unread_is_exact(states in prop::collection::vec((0_u64..9, 0_u64..9, 0_u64..9, 0_u64..9), 0..20)) {
         let uid = "b";
@@ -407,7 +407,7 @@ proptest! {
                 item_of(&channel.id, last.saturating_sub(read), *last, read, &recents)
             })
             .collect();
-        // The ids of the fake's messages rise with their seqs.
+        // Mock message IDs increase with their seqs.
         expected.sort_by_key(|item| Reverse(item.2));
         prop_assert_eq!(found, expected);
         let questions = fixture.asked().len();

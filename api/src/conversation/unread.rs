@@ -1,4 +1,4 @@
-//! What a user has not read: of one conversation, and of all together.
+//! Unread counts, per conversation and in total.
 
 use jindou_core::{
     id::{ChannelId, Name, SYSTEM_UID},
@@ -10,21 +10,20 @@ use jindou_core::{
 use super::{View, is_listed, summaries::summaries};
 use crate::api::Api;
 
-/// The seq of a conversation's last message, and up to which one the user has read. The message itself may have had no
-/// room in the answer.
+/// A conversation's last seq and effective read position. The last message itself may have been
+/// truncated from the reply.
 pub(super) fn last_and_read(uid: &str, row: Conversation, summary: &Summary) -> (u64, u64) {
     let newest = summary.recents.first();
     let last = newest.map_or(summary.last_seq, |message| message.seq);
     let is_own = newest.is_some_and(|message| &*message.from == uid && uid != SYSTEM_UID);
-    // What the user wrote itself, it has read, and everything before it.
+    // Sending a message marks it and all earlier ones as read.
     let own = if is_own { last } else { summary.own_seq.min(last) };
     (last, row.read_position().max(own))
 }
 
 impl Api {
-    /// How many messages the user has not read in all conversations of its list: the badge of an app's
-    /// icon. `new` has just been sent; if it begins a conversation, that one may not be listed yet.
-    /// `None`: nobody could tell.
+    /// The user's total unread count, as shown on an app's badge. `new` was just sent and may start
+    /// a conversation that is not listed yet. Returns `None` if the count is unavailable.
     pub async fn unread_total(&self, uid: &Name, new: &Message) -> Option<u64> {
         let is_counted = |id: &ChannelId| id.command_base().is_none() && is_listed(self, uid, id);
         let new = Some(&new.channel).filter(|id| new.seq > 0 && is_counted(id)).zip(Some(new.seq));
@@ -37,7 +36,7 @@ impl Api {
         self.count_unread(uid, new).await
     }
 
-    /// Looks at every conversation, and has the result kept.
+    /// Counts across all conversations and caches the result.
     async fn count_unread(&self, uid: &Name, new: Option<(ChannelId, u64)>) -> Option<u64> {
         let until_ms = self.until_ms();
         let request = Request::Conversations { uid: uid.clone() };
@@ -61,13 +60,13 @@ impl Api {
         let mut ends: Vec<ConversationEnd> = views.into_iter().zip(&summaries).map(end).collect();
         let unread = ends.iter().map(|end| end.last_seq.saturating_sub(end.read_to)).sum::<u64>()
             + u64::from(begins.is_some());
-        // It counts as soon as its row is there.
+        // The new conversation counts as soon as its row exists.
         ends.extend(begins.map(|(channel, last_seq)| ConversationEnd {
             channel,
             last_seq,
             read_to: 0,
         }));
-        // If it is not kept, the next one counts again.
+        // If caching fails, the next request counts again.
         let request = Request::KeepUnread { uid: uid.clone(), ends };
         self.node.ask(Target::Id(uid.clone()), request).await;
         Some(unread)
@@ -97,7 +96,7 @@ mod tests {
             let new = message(seq, id, 2);
             fixture.api.unread_total(&"b".into(), &new).now_or_never().unwrap()
         };
-        // Two of the group, of which the reader wrote the third, and what came after the deletion.
+        // Two group messages after the reader's own, and one message after the deletion.
         assert_eq!(total("g", 5), Some(3));
         let keeps = |end: &str| {
             let (_, kept) = fixture.last_asked();

@@ -77,8 +77,7 @@ impl ChannelJson {
     }
 }
 
-/// What a query filters by. A flag is asked for by 0 or 1, a count by its bounds; v2 crashes on
-/// both.
+/// Parses the filter: 0 or 1 for flags, and bounds for counts. v2 crashes on both.
 fn filter(call: &Call) -> ChannelFilter {
     let is_given = |name: &str| !call.query.text(name).is_empty();
     let flag = |name: &str| is_given(name).then(|| call.query.signed(name) == 1);
@@ -99,7 +98,7 @@ fn filter(call: &Call) -> ChannelFilter {
     }
 }
 
-/// The channels of these slots that a query asks for.
+/// Finds the matching channels in the given Raft groups.
 async fn found(api: &Api, call: &Call, slots: &[SlotId]) -> Result<Page<ChannelSummary>, Refusal> {
     let id = call.query.text("channel_id").trim();
     let filter = filter(call);
@@ -107,7 +106,7 @@ async fn found(api: &Api, call: &Call, slots: &[SlotId]) -> Result<Page<ChannelS
         let what = |made| ScanOf::Channels { made, filter };
         return page::by_time(api, slots, ByTime::read(call), what).await;
     }
-    // A person's stored id holds two uids.
+    // A person channel's stored ID contains two uids.
     api.settings.check_channel(id, 0)?;
     let slot = api.node.slot_of(id);
     let mut rows = Vec::new();
@@ -165,7 +164,7 @@ impl NodeChannelJson {
             slot_leader_id: leader,
             last_message_seq: found.last_seq,
             last_append_time: time(found.last_timestamp.saturating_mul(1000), zone),
-            // A channel lives with its slot, and needs nothing started of its own.
+            // A channel is active whenever its Raft group is.
             active: 1,
             active_format: "运行中",
             status: 0,
@@ -185,7 +184,7 @@ struct NodeChannelsJson {
     page: PageJson<NodeChannelJson>,
 }
 
-/// GET /cluster/nodes/:id/channels: those of the slots that the node leads.
+/// GET /cluster/nodes/:id/channels: channels in the Raft groups that the node leads.
 pub(crate) async fn of_node(api: &Api, call: &Call) -> ApiResult {
     let view = super::view(api).await?;
     let node = call.params.text("id").parse().ok().map(NodeId);
@@ -210,7 +209,7 @@ fn slot_of<'a>(api: &Api, view: &'a ClusterView, found: &ChannelSummary) -> Opti
     view.slot(api.node.slot_of(&found.channel.id))
 }
 
-/// How many channels a node has in memory. Nodes of a cluster have the same number of shards.
+/// The number of channels cached on a node. All nodes have the same shard count.
 async fn running(api: &Api, node: NodeId) -> Result<u64, Refusal> {
     let asked = (0..api.node.shards()).map(|shard| {
         let shard = ShardId(shard);

@@ -73,9 +73,8 @@ struct ConversationsJson {
     errors: Vec<String>,
 }
 
-/// GET /cluster/conversations: one user's, the last touched first, or everybody's in the order in
-/// which they are stored. Both by `current_page`, from 1. `total` is a user's count; all are not
-/// counted.
+/// GET /cluster/conversations: one user's conversations, most recently updated first, or all in
+/// storage order. `current_page` starts at 1. `total` is computed only for a single user.
 pub(crate) async fn search(api: &Api, call: &Call) -> ApiResult {
     let limit = page::limit(call);
     let before = usize::try_from(call.query.unsigned("current_page").max(1) - 1);
@@ -109,7 +108,7 @@ async fn of_user(api: &Api, uid: Name) -> Result<Vec<ConversationSummary>, Refus
     Ok(rows.collect())
 }
 
-/// Slot after slot. A slot that cannot be read counts as empty.
+/// Scans the Raft groups in order. An unreadable group counts as empty.
 async fn of_all(
     api: &Api,
     mut skip: usize,
@@ -151,7 +150,7 @@ async fn of_all(
     Ok((found, gaps.told(api, slots.len())?))
 }
 
-/// What each channel has for each user, in the order of the rows.
+/// Fetches the channel summary for each row, in order.
 async fn summaries(api: &Api, rows: &[ConversationSummary]) -> Result<Vec<Summary>, Refusal> {
     let mut groups: BTreeMap<(SlotId, &Name), Vec<usize>> = BTreeMap::new();
     for (place, row) in rows.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! What the data pages write beside the values themselves, for people.
+//! Human-readable fields of search results.
 
 use jindou_core::{
     channel_info::kind,
@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::time::{Zone, minutes};
 
-/// `created_at` and `updated_at` in ns, with their forms for people; empty when not known.
+/// `created_at` and `updated_at` in ns and as formatted strings, which are empty if unknown.
 #[derive(Serialize)]
 pub(super) struct TimesJson {
     created_at: i64,
@@ -29,22 +29,21 @@ impl TimesJson {
     }
 }
 
-/// A time in Unix ms; empty for none.
+/// Formats Unix ms; empty if unset.
 pub(super) fn time(unix_ms: i64, zone: Zone) -> String {
     if unix_ms <= 0 { String::new() } else { minutes(unix_ms, zone) }
 }
 
-/// v2 shows the number of a row, made from its key; nothing takes it as input.
+/// v2 returns a row ID derived from the key. No route accepts it as input.
 pub(super) fn row_id(key: &[&[u8]]) -> u64 {
     fnv1a_64(&key.concat()).max(1)
 }
 
-/// The row number of a channel.
 pub(super) fn channel_row_id(channel: &ChannelId) -> u64 {
     row_id(&[&[channel.kind], channel.id.as_bytes()])
 }
 
-/// A channel type in words.
+/// v2's label for a channel type.
 pub(super) fn kind_name(channel_kind: u8) -> &'static str {
     match channel_kind {
         kind::PERSON => "单聊",

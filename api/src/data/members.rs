@@ -17,10 +17,10 @@ use crate::{
     response::{ApiResult, RESPONSE_SIZE_MAX, Refusal},
 };
 
-/// Uids of one page.
+/// Uids per scan page.
 const PAGE_COUNT: usize = 10_000;
 
-/// A list of a channel, id as given: `LIST` of uids.
+/// Returns the uids on a channel's list. The channel ID is used as given.
 pub(crate) async fn list(api: &Api, call: &Call, list: List) -> ApiResult {
     let channel = named_channel(api, call)?;
     let mut body = b"[".to_vec();
@@ -45,7 +45,7 @@ pub(crate) async fn list(api: &Api, call: &Call, list: List) -> ApiResult {
     Ok(HttpResponse::json(StatusCode::OK, body.into()))
 }
 
-/// A page of a list and where the next one begins.
+/// One page of a list, and the cursor of the next.
 async fn page(
     api: &Api,
     channel: &ChannelId,

@@ -1,8 +1,8 @@
-//! /cluster/messages (docs/http-api.md#search-for-messages): the only search for messages.
+//! Message search: /cluster/messages (docs/http-api.md#search-for-messages).
 //!
-//! In one channel messages are found by seq, over all channels by id, the newest first. A search
-//! without a channel goes through the channels of every slot; what it could not look at in time it
-//! tells in `errors`.
+//! Results are ordered by seq within a channel and by ID across channels, newest first. A search
+//! without a channel scans every Raft group, and lists those it could not finish in time in
+//! `errors`.
 
 use std::cmp::Reverse;
 
@@ -28,9 +28,9 @@ use crate::{
     time::Zone,
 };
 
-/// Bytes of content on one page; more messages than fit are on the next one.
+/// Payload bytes per page. Further messages go on the next page.
 const PAGE_SIZE_MAX: usize = 16 << 20;
-/// The longest piece of content that is searched for.
+/// The longest payload substring that can be searched for.
 const PIECE_SIZE_MAX: usize = 64 << 10;
 
 #[derive(Serialize)]
@@ -46,7 +46,7 @@ struct MessageJson<'a> {
     from_uid: &'a str,
     payload: Base64<'a>,
     expire: u32,
-    /// Of the Raft entry; a message is not stored with it here.
+    /// The Raft term, which is not stored with messages here.
     term: u64,
     is_stream: u8,
 }
@@ -73,14 +73,14 @@ impl<'a> MessageJson<'a> {
 
 #[derive(Serialize)]
 struct MessagesJson<'a> {
-    /// All messages are not counted.
+    /// Always 0: messages are not counted.
     total: usize,
     data: Vec<MessageJson<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     errors: Vec<String>,
 }
 
-/// The messages that a query names, and what could not be looked at.
+/// Returns the matching messages and any partial failures.
 pub(crate) async fn find(
     api: &Api,
     call: &Call,
@@ -94,7 +94,7 @@ pub(crate) async fn find(
     if id.is_empty() {
         return over_all(api, call, query).await;
     }
-    // A person's stored id holds two uids.
+    // A person channel's stored ID contains two uids.
     api.settings.check_channel(id, 0)?;
     let channel = ChannelId::new(id, call.query.kind("channel_type"));
     in_channel(api, call, channel, query).await
@@ -119,7 +119,7 @@ struct Query {
     filter: MessageFilter,
 }
 
-/// What a query filters by. A message id of 0, or one that is no number, is none.
+/// Parses the filter. A zero or non-numeric message ID is ignored.
 fn filter(api: &Api, call: &Call) -> Result<MessageFilter, Refusal> {
     let text = |name: &str| -> Option<Name> {
         let text = call.query.text(name).trim();
@@ -137,7 +137,7 @@ fn filter(api: &Api, call: &Call) -> Result<MessageFilter, Refusal> {
     Ok(MessageFilter { from, client_msg_no, id, payload: payload.into() })
 }
 
-/// Messages that are kept for a page.
+/// The top-ranked messages found so far.
 struct Best {
     limit: usize,
     newest_first: bool,
@@ -145,8 +145,8 @@ struct Best {
 }
 
 impl Best {
-    /// Adds messages and keeps the best of all, as many as fit a page. Gives the worst of them if
-    /// the page is full.
+    /// Merges messages, keeping those that fit on the page. Returns the lowest-ranked ID if the
+    /// page is full.
     fn add(&mut self, found: Vec<SharedMessage>) -> Option<i64> {
         self.messages.extend(found);
         if self.newest_first {
@@ -167,19 +167,19 @@ impl Best {
         self.messages.last().filter(|_| self.messages.len() >= self.limit).map(|worst| worst.id)
     }
 
-    /// The newest first, whichever way they were found.
+    /// Returns the messages newest first, regardless of scan direction.
     fn shown(mut self) -> Vec<SharedMessage> {
         self.messages.sort_by_key(|message| Reverse((message.id, message.seq)));
         self.messages
     }
 }
 
-/// The place that a page begins at: `None` when there is nothing before it.
+/// The message ID from which the page continues, or 0 for the first page.
 fn offset(call: &Call) -> i64 {
     call.query.signed("offset_message_id").max(0)
 }
 
-/// Over all channels, by id.
+/// Searches all channels, by ID.
 async fn over_all(
     api: &Api,
     call: &Call,
@@ -231,7 +231,7 @@ async fn over_all(
                     open.push((*slot, next));
                 }
             }
-            // There is one message of an id: it was found.
+            // IDs are unique, so the search is complete.
             if filter.id.is_some() && !best.messages.is_empty() {
                 return Ok((best.shown(), Vec::new()));
             }
@@ -240,7 +240,7 @@ async fn over_all(
     Ok((best.shown(), gaps.told(api, slots.len())?))
 }
 
-/// In one channel, by seq.
+/// Searches one channel, by seq.
 async fn in_channel(
     api: &Api,
     call: &Call,

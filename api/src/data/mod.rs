@@ -1,9 +1,9 @@
-//! The data pages: members, channels, users, devices, conversations and messages of all slots
+//! Cluster-wide search of members, channels, users, devices, conversations and messages
 //! (docs/http-api.md#data-pages).
 //!
-//! Any node answers for the whole cluster: it asks the leader of each slot for pages of what it has
-//! (see [`jindou_core::scan`]) and keeps the best, so that an answer takes as much memory as it
-//! shows, however much is stored. `node_id` names no node here but where a route says so.
+//! Any node can serve a search. It scans pages from each Raft group's leader (see
+//! [`jindou_core::scan`]) and keeps the top rows, so memory use depends on the page size, not on
+//! the data size. `node_id` is ignored unless a route documents it.
 
 pub(crate) mod channels;
 pub(crate) mod conversations;
@@ -31,7 +31,7 @@ use crate::{
     response::Refusal,
 };
 
-/// A page of a slot, as its leader has it.
+/// Scans one page from a Raft group's leader.
 async fn scan(api: &Api, scan: Scan) -> Result<ScanPage, Refusal> {
     let target = Target::Slot(scan.slot);
     let reply = api.node.ask(target, Request::Scan(Box::new(scan))).await;
@@ -39,11 +39,11 @@ async fn scan(api: &Api, scan: Scan) -> Result<ScanPage, Refusal> {
     Ok(*page)
 }
 
-/// The channel that a path names, id as given. A type above 255 is 255.
+/// The channel in the path, with its ID unchanged. The type saturates at 255.
 fn named_channel(api: &Api, call: &Call) -> Result<ChannelId, Refusal> {
     let id = call.params.text("id");
     let kind = u8::try_from(unsigned(call.params.text("type"))).unwrap_or(u8::MAX);
-    // Person channels are named by a uid or by their stored id, which holds two.
+    // A person channel is named by a uid or by its stored ID, which contains two.
     api.settings.check_channel(id, if id.contains('@') { 0 } else { kind })?;
     Ok(ChannelId::new(id, kind))
 }

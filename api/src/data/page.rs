@@ -1,7 +1,7 @@
-//! A page over all slots: of each slot the rows that can be on it, of those the best.
+//! Pagination across Raft groups: fetches candidate rows from each and merges them.
 //!
-//! What is held at once is about twice what a page shows. A slot that does not answer, or a search
-//! that would take too long, does not fail the page: it says in `errors` what is missing.
+//! Memory use is about twice the page size. An unavailable group or a timeout does not fail the
+//! page; `errors` reports what is missing.
 
 use std::cmp::Reverse;
 
@@ -18,18 +18,18 @@ use crate::{
     response::Refusal,
 };
 
-/// Rows of a page when the caller says nothing.
+/// The default page size.
 const LIMIT_DEFAULT: usize = 20;
-/// The most rows of a page.
+/// The maximum page size.
 const LIMIT_MAX: usize = 1000;
-/// Slots that are asked at once.
+/// The number of Raft groups scanned concurrently.
 pub(super) const SLOTS_AT_ONCE: usize = 8;
-/// A page is made within this time, in ms: v2's `cluster.reqTimeout` is 10 s.
+/// The timeout for one page. v2's `cluster.reqTimeout` is 10 s.
 const TIME_MAX_MS: u64 = 8000;
-/// Rows of one slot that may have the time of the last one shown.
+/// Extra rows fetched per Raft group, which may tie with the page's last row.
 const TIE_COUNT: usize = 8;
 
-/// How many rows were asked for.
+/// The requested page size.
 pub(super) fn limit(call: &Call) -> usize {
     match usize::try_from(call.query.signed("limit")) {
         Ok(0) | Err(_) => LIMIT_DEFAULT,
@@ -37,12 +37,12 @@ pub(super) fn limit(call: &Call) -> usize {
     }
 }
 
-/// Whether newer rows than the given place are wanted, not older ones.
+/// Whether the request pages towards newer rows.
 pub(super) fn is_backward(call: &Call) -> bool {
     call.query.signed("pre") == 1
 }
 
-/// How long a page may take.
+/// The deadline for building a page.
 pub(super) struct Patience {
     until_ms: u64,
 }
@@ -52,13 +52,12 @@ impl Patience {
         Self { until_ms: api.node.now().mono_ms.saturating_add(TIME_MAX_MS) }
     }
 
-    /// Whether it is over.
     pub(super) fn is_over(&self, api: &Api) -> bool {
         api.node.now().mono_ms >= self.until_ms
     }
 }
 
-/// What a page lacks, for whoever reads it.
+/// Partial failures to report with a page.
 #[derive(Debug, Default)]
 pub(super) struct Gaps {
     errors: Vec<(SlotId, String)>,
@@ -66,19 +65,19 @@ pub(super) struct Gaps {
 }
 
 impl Gaps {
-    /// A slot could not be read.
+    /// Records a Raft group that could not be read.
     pub(super) fn failed(&mut self, slot: SlotId, refusal: Refusal) {
         self.errors.push((slot, refusal.to_string()));
         self.refusal.get_or_insert(refusal);
     }
 
-    /// A slot was not read, or not to its end.
+    /// Records a Raft group whose scan did not finish in time.
     pub(super) fn unread(&mut self, slot: SlotId) {
         let text = format!("not read to its end in {} s", TIME_MAX_MS / 1000);
         self.errors.push((slot, text));
     }
 
-    /// What to tell; the refusal itself when no slot at all could be read.
+    /// Returns the error messages, or fails if no Raft group could be read.
     pub(super) fn told(self, api: &Api, slot_count: usize) -> Result<Vec<String>, Refusal> {
         let told = |(slot, text)| format!("{}: {text}", api.node.slots().name(slot));
         match self.refusal {
@@ -88,12 +87,12 @@ impl Gaps {
     }
 }
 
-/// All slots.
+/// All Raft groups that hold slots.
 pub(super) fn slots(api: &Api) -> Vec<SlotId> {
     (0..api.node.slots().count).map(SlotId).collect()
 }
 
-/// A page by time, as a caller asks for it.
+/// A request for a page ordered by creation time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ByTime {
     limit: usize,
@@ -114,25 +113,24 @@ impl ByTime {
     }
 }
 
-/// A row that has a time.
+/// A row with a creation time.
 pub(super) trait Dated: Sized {
-    /// Picks the rows out of a page.
+    /// Extracts rows of this type from a scan result.
     fn pick(rows: ScanRows) -> Option<Vec<Self>>;
-    /// When it was made, in ns.
     fn created_ns(&self) -> i64;
 }
 
-/// A page over all slots.
+/// A page merged from all Raft groups.
 pub(super) struct Page<T> {
-    /// The newest first.
+    /// Newest first.
     pub(super) rows: Vec<T>,
-    /// There is another one, further in the direction asked for.
+    /// Whether another page follows in the requested direction.
     pub(super) more: bool,
-    /// What is missing.
+    /// Partial failures.
     pub(super) errors: Vec<String>,
 }
 
-/// The page of a search by time over these slots.
+/// Builds a page from the given Raft groups, ordered by creation time.
 pub(super) async fn by_time<T: Dated>(
     api: &Api,
     slots: &[SlotId],
@@ -157,7 +155,7 @@ pub(super) async fn by_time<T: Dated>(
         }
         sort(&mut best, made.newest_first);
         let end = end_of_page(&best, limit);
-        // One more tells that there is another page.
+        // An extra row indicates that another page exists.
         best.truncate(end + 1);
         if let Some(beyond) = best.get(end) {
             if made.newest_first {
@@ -182,8 +180,8 @@ fn sort<T: Dated>(rows: &mut [T], newest_first: bool) {
     }
 }
 
-/// How many rows a page shows: those of one time stay together, because the next page begins after
-/// it.
+/// The page length. Rows with equal timestamps stay together, because the next page starts after
+/// that timestamp.
 fn end_of_page<T: Dated>(rows: &[T], limit: usize) -> usize {
     let Some(last) = limit.checked_sub(1).and_then(|last| rows.get(last)) else {
         return rows.len();
@@ -195,7 +193,7 @@ fn end_of_page<T: Dated>(rows: &[T], limit: usize) -> usize {
         .map_or(rows.len(), |n| limit + n)
 }
 
-/// The first rows of a slot, and whether there are no others that are wanted.
+/// The first rows of a Raft group, and whether the scan finished in time.
 async fn of_slot<T: Dated>(
     api: &Api,
     slot: SlotId,
@@ -221,7 +219,7 @@ async fn of_slot<T: Dated>(
     Ok((found, true))
 }
 
-/// `{"total":0,"more":0|1,"data":[…]}`, as v2 does not count either.
+/// `{"total":0,"more":0|1,"data":[…]}`. v2 does not compute a total either.
 #[derive(Serialize)]
 pub(super) struct PageJson<T> {
     total: u64,
@@ -232,7 +230,6 @@ pub(super) struct PageJson<T> {
 }
 
 impl<T> PageJson<T> {
-    /// A page whose rows became these.
     pub(super) fn new(data: Vec<T>, more: bool, errors: Vec<String>) -> Self {
         Self { total: 0, more: more.into(), data, errors }
     }

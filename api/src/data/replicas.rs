@@ -1,8 +1,8 @@
-//! A channel as a replicated thing: …/config, …/replicas and …/localReplica of one channel, and
-//! /cluster/channel/status of many (docs/http-api.md#replicas-of-a-channel).
+//! Channel replication status: …/config, …/replicas and …/localReplica for one channel, and
+//! /cluster/channel/status for many (docs/http-api.md#replicas-of-a-channel).
 //!
-//! v2 runs a Raft group per channel. Here a channel has the replicas, the leader and the term of its
-//! slot, so that is what is shown.
+//! v2 runs a Raft group per channel. These routes report the replicas, leader and term of the Raft
+//! group that contains the channel.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,7 @@ struct ConfigJson {
     updated_at: i64,
 }
 
-/// The channel of a path with the cluster and its slot in it.
+/// The channel in the path, the cluster view, and the channel's Raft group.
 async fn placed(api: &Api, call: &Call) -> Result<(ChannelId, ClusterView, SlotView), Refusal> {
     let channel = named_channel(api, call)?;
     let view = super::view(api).await?;
@@ -58,7 +58,7 @@ async fn placed(api: &Api, call: &Call) -> Result<(ChannelId, ClusterView, SlotV
     Ok((channel, view, slot))
 }
 
-/// GET /cluster/channels/:id/:type/config. Any node knows it.
+/// GET /cluster/channels/:id/:type/config. Works on any node.
 pub(crate) async fn config(api: &Api, call: &Call) -> ApiResult {
     let (channel, view, slot) = placed(api, call).await?;
     let numbers = |nodes: &[jindou_core::id::NodeId]| nodes.iter().map(|node| node.0).collect();
@@ -103,12 +103,12 @@ struct ReplicaJson {
     last_msg_time_format: String,
 }
 
-/// The end of a channel's history, and how far its replicas are.
+/// A channel's last message and the progress of its replicas.
 struct Standing {
     view: ClusterView,
     replicas: Vec<ReplicaView>,
     summary: Summary,
-    /// Up to which entry the leader has applied.
+    /// The leader's applied index.
     applied: u64,
 }
 
@@ -122,8 +122,8 @@ impl Standing {
         Ok(Self { view, replicas, summary, applied })
     }
 
-    /// A replica. One that has not applied everything yet may lack the newest messages: which, is
-    /// not known here, so it shows none.
+    /// Describes a replica. A lagging replica reports no last message, because it is unknown which
+    /// ones it lacks.
     fn local(&self, replica: &ReplicaView) -> LocalReplicaJson {
         let is_whole = replica.applied >= self.applied;
         let (seq, ms) = if is_whole { end(&self.summary) } else { (0, 0) };
@@ -145,7 +145,7 @@ fn end(summary: &Summary) -> (u64, i64) {
     (summary.last_seq, timestamp.saturating_mul(1000))
 }
 
-/// GET /cluster/channels/:id/:type/replicas: those that answered.
+/// GET /cluster/channels/:id/:type/replicas: the replicas that responded.
 pub(crate) async fn replicas(api: &Api, call: &Call) -> ApiResult {
     let standing = Standing::read(api, call).await?;
     let list: Vec<ReplicaJson> = standing
@@ -167,7 +167,7 @@ pub(crate) async fn replicas(api: &Api, call: &Call) -> ApiResult {
     Ok(value(&list))
 }
 
-/// GET /cluster/channels/:id/:type/localReplica: this node's.
+/// GET /cluster/channels/:id/:type/localReplica: this node's replica.
 pub(crate) async fn local_replica(api: &Api, call: &Call) -> ApiResult {
     let standing = Standing::read(api, call).await?;
     let own = standing.replicas.iter().find(|replica| replica.node == standing.view.node);
@@ -185,7 +185,7 @@ body! {
     StatusBody { channels: Vec<ChannelBody>, }
 }
 
-/// The most channels of one request.
+/// The maximum number of channels per request.
 const STATUS_COUNT_MAX: usize = 10_000;
 
 #[derive(Clone, Serialize)]
@@ -198,7 +198,7 @@ struct StatusJson {
     last_msg_time: i64,
 }
 
-/// POST /cluster/channel/status, in the order of the question. A channel runs when its slot does.
+/// POST /cluster/channel/status, in request order. A channel is running if its Raft group is.
 pub(crate) async fn status(api: &Api, call: &Call) -> ApiResult {
     let body: StatusBody = call.read()?;
     if body.channels.len() > STATUS_COUNT_MAX {
@@ -227,7 +227,7 @@ pub(crate) async fn status(api: &Api, call: &Call) -> ApiResult {
             summaries(api, *slot, places.iter().filter_map(channel).collect())
         });
         for ((_, places), summaries) in wave.iter().zip(join_all(asked).await) {
-            // A slot without a leader runs nowhere.
+            // Channels of a leaderless Raft group are not running.
             let Ok(summaries) = summaries else { continue };
             for (place, summary) in places.iter().zip(summaries) {
                 if let Some(item) = list.get_mut(*place) {
@@ -242,7 +242,7 @@ pub(crate) async fn status(api: &Api, call: &Call) -> ApiResult {
     Ok(value(&list))
 }
 
-/// What the channels of a slot have, each with its newest message, in order.
+/// Fetches summaries with the newest message for channels of one Raft group, in order.
 async fn summaries(
     api: &Api,
     slot: SlotId,

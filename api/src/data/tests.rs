@@ -1,4 +1,4 @@
-//! The data pages over a scripted node.
+//! Tests of the search routes against a mock node.
 
 #![expect(
     clippy::unwrap_used,
@@ -81,11 +81,11 @@ fn bad_ids_and_failures_are_refused() {
     assert_eq!(fixture.get("/cluster/channels/g/x/subscribers"), err("internal error"));
 }
 
-/// A store of channels, messages and devices that pages as the real one does, two rows at a time.
+/// A mock store that pages like the real one, two rows at a time.
 mod store {
     use super::*;
 
-    /// When a channel of this number was made: some at the same time.
+    /// The creation time of channel `n`. Some channels share one.
     pub(super) fn created_ns(n: u32) -> i64 {
         1_735_689_600_000_000_000 + i64::from(n / 3) * 1_000_000
     }
@@ -103,7 +103,7 @@ mod store {
         }
     }
 
-    /// A page of the channels of a slot, of which there are so many in all.
+    /// One page of a Raft group's channels, out of `count` in the cluster.
     pub(super) fn page(scan: &Scan, count: u32) -> Reply {
         let ScanOf::Channels { made, filter } = &scan.what else { panic!("{scan:?}") };
         let after = scan.after.as_ref().map(|bytes| {
@@ -146,7 +146,7 @@ fn channels(count: u32) -> Fixture {
     })
 }
 
-/// Ids, the time of the last one, and whether there is more.
+/// The IDs, the last row's creation time, and whether more pages exist.
 fn listed(fixture: &Fixture, url: &str) -> (Vec<String>, i64, bool) {
     let (status, body) = fixture.get(url);
     assert_eq!(status, 200, "{body}");
@@ -341,7 +341,7 @@ fn conversations_are_paged_by_count_and_show_what_is_unread() {
                 let row = Conversation { read_to, updated_ms, ..Conversation::default() };
                 (ChannelId::new(format!("g{n}"), 2), row)
             };
-            // The last touched is not the first.
+            // The most recently updated row is not first.
             Reply::Conversations((1..=5).rev().map(row).collect())
         }
         Request::Summaries { items, .. } => {

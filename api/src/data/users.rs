@@ -20,7 +20,7 @@ use crate::{
     response::{ApiResult, Refusal, value},
 };
 
-/// What stands for a token: never the token itself.
+/// The placeholder for tokens, which are never returned.
 const HIDDEN_TOKEN: &str = "******";
 
 impl Dated for UserSummary {
@@ -43,8 +43,8 @@ impl Dated for DeviceSummary {
     }
 }
 
-/// Messages and bytes of a user or device. A connection counts its own (/connz); nothing is kept
-/// after it, as v2 keeps nothing.
+/// Traffic of a user or device. Counters exist only per connection (/connz) and do not outlive it,
+/// as in v2.
 #[derive(Default, Serialize)]
 struct TrafficJson {
     conn_count: usize,
@@ -82,7 +82,7 @@ struct DeviceJson {
     times: TimesJson,
 }
 
-/// The page of a query over all users: one user's rows, or by time.
+/// Finds one user's rows, or a page of all users' rows by creation time.
 async fn found<T: Dated>(
     api: &Api,
     call: &Call,
@@ -100,7 +100,8 @@ async fn found<T: Dated>(
     Ok(Page { rows, more: false, errors: Vec::new() })
 }
 
-/// The device flags of each connection of these users; none of those whose slot does not answer.
+/// The device flag of each connection of these users. Omits users whose Raft group does not
+/// respond.
 pub(crate) async fn online<'a>(
     api: &Api,
     uids: impl Iterator<Item = &'a Name>,
@@ -148,7 +149,7 @@ pub(crate) async fn users(api: &Api, call: &Call) -> ApiResult {
 
 /// GET /cluster/devices.
 pub(crate) async fn devices(api: &Api, call: &Call) -> ApiResult {
-    // v2 takes 0 (an app) for "any".
+    // v2 treats 0 (the app flag) as "any".
     let flag = call.query.unsigned("device_flag");
     let device_flag = u8::try_from(flag).ok().filter(|flag| *flag > 0);
     let one = |uid| ScanOf::DevicesOf { uid, device_flag };

@@ -1,5 +1,5 @@
-//! What the API port says of itself: /docs (docs/http-api.md#system), from the table of routes. Shut in
-//! mode release.
+//! API documentation at /docs (docs/http-api.md#system), generated from the route table. Disabled
+//! in release mode.
 
 mod open_api;
 mod page;
@@ -16,7 +16,7 @@ use crate::{
 
 const SHUT: &str = "the documentation is not served in mode release";
 
-/// An answer that mode release does not give.
+/// Returns the response, or 403 in release mode.
 fn open(api: &Api, answer: impl FnOnce() -> HttpResponse) -> ApiResult {
     if !api.settings.release {
         return Ok(answer());

@@ -10,7 +10,7 @@ use crate::{
     routes::{GROUPS, Ports, Row, Verb},
 };
 
-/// What a method does at a path.
+/// One method on one path.
 #[derive(Serialize)]
 struct Operation {
     tags: [&'static str; 1],
@@ -26,7 +26,8 @@ struct Operation {
     responses: BTreeMap<&'static str, Value>,
 }
 
-/// The document. `token_set`: each call of the API port must show `managerToken`.
+/// Builds the document. `token_set` means that every request to the API port requires
+/// `managerToken`.
 pub(super) fn document(version: &str, token_set: bool) -> Value {
     let mut tags = Vec::new();
     let mut paths: BTreeMap<String, BTreeMap<&str, Operation>> = BTreeMap::new();
@@ -127,7 +128,7 @@ fn body(row: &Row) -> Option<Value> {
 
 fn parameters(row: &Row) -> Vec<Value> {
     let parameter = |(name, example, form): (&str, &str, Option<String>)| {
-        // An example that is a number shows that numbers are wanted.
+        // The type is inferred from the example.
         let example: Value = example.parse::<u64>().map_or_else(|_| json!(example), Value::from);
         json!({
             "name": name,
@@ -140,12 +141,12 @@ fn parameters(row: &Row) -> Vec<Value> {
     row.names().map(parameter).collect()
 }
 
-/// Whether nobody asks for a token.
+/// Whether the route is documented as needing no token.
 fn is_open(row: &Row) -> bool {
     row.is_health || row.ports == Ports::Manager
 }
 
-/// What a caller must show, one of these; an empty object: nothing.
+/// The accepted security schemes. An empty object allows anonymous access.
 fn security(row: &Row, token_set: bool) -> Vec<Value> {
     if is_open(row) {
         return Vec::new();

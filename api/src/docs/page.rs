@@ -1,4 +1,4 @@
-//! The routes as a page that needs nothing else: no script, no other host.
+//! The routes as a self-contained HTML page, without scripts or external resources.
 
 use crate::routes::{GROUPS, Ports, Row, Verb};
 
@@ -47,7 +47,7 @@ fn item(row: &Row) -> String {
     item + "</li>\n"
 }
 
-/// A text as it stands between tags.
+/// Escapes a string for HTML element content.
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

@@ -28,13 +28,13 @@ fn groups() -> GroupFigures {
     GroupFigures { leading: 22, voters_wanted: 3, ..GroupFigures::default() }
 }
 
-/// What /readyz says: the status, and the details of `peers` and `replicas`.
+/// The status and body of /readyz.
 fn told(figures: Result<ClusterFigures, String>) -> (u16, String) {
     let fixture = Fixture::configured(
         |_, request| unreachable!("{request:?}"),
         |node, _| node.figures = figures,
     );
-    // Whatever it is, this node serves what it leads.
+    // Cluster statistics never affect /health.
     assert_eq!(fixture.get("/health"), (200, r#"{"status":"ok"}"#.to_owned()));
     fixture.get("/readyz")
 }

@@ -1,4 +1,4 @@
-//! What a member may be, by the type of the field that takes it.
+//! Conversion of JSON values to field types.
 
 use bytes::Bytes;
 use jindou_core::go_json::decode_base64;
@@ -11,18 +11,17 @@ use super::{
 
 /// A type that a JSON value can be read into.
 pub(crate) trait Field {
-    /// Its name in errors.
+    /// The type's name in errors.
     const KIND: &'static str;
 
-    /// What it may be, as a JSON schema.
+    /// The type's JSON schema.
     fn schema() -> Schema;
 
-    /// Takes over a value. `null` and values of a wrong kind change nothing; the latter are a
-    /// fault.
+    /// Assigns a value. `null` and mismatched types change nothing; the latter record an error.
     fn read(&mut self, value: Value<'_>, faults: &mut Faults);
 }
 
-/// What went wrong while reading. The first fault is told; reading goes on after it, as in Go.
+/// Records the first parse error. Parsing continues after it, as in Go.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
     first: Option<ReadError>,
@@ -30,7 +29,7 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    /// Reads a member of this name.
+    /// Runs `read` with `name` appended to the error path.
     pub(crate) fn within(&mut self, name: &'static str, read: impl FnOnce(&mut Self)) {
         self.path.push(name);
         read(self);
@@ -62,7 +61,8 @@ impl Faults {
         match value {
             Value::Array(items) => return Some(items.collect()),
             Value::Null => return Some(Vec::new()),
-            // PHP writes a list of which something was taken out, say by array_unique, with its places as names.
+            // PHP encodes a list with gaps, for example after array_unique, as an object keyed by
+            // index.
             Value::Object(members) => {
                 let is_listed =
                     |(name, value): (Text<'_>, Value<'a>)| name.is_number().then_some(value);
@@ -77,7 +77,7 @@ impl Faults {
         None
     }
 
-    /// The value is not of the wanted kind. `null` is of every kind.
+    /// Records a type mismatch. `null` matches every type.
     fn other_kind(&mut self, value: Value<'_>, wanted: &'static str) {
         if matches!(value, Value::Null) {
             return;
@@ -94,7 +94,7 @@ impl Faults {
         });
     }
 
-    /// The first fault.
+    /// Returns the first error, if any.
     pub(super) fn into_result(self) -> Result<(), ReadError> {
         self.first.map_or(Ok(()), Err)
     }
@@ -116,7 +116,7 @@ impl Field for String {
     }
 }
 
-/// Integers: digits with a sign at most, in the range of the type.
+/// Integers: digits with an optional sign, within the type's range.
 macro_rules! integer {
     ($($type:ty: $kind:literal,)*) => {
         $(impl Field for $type {
@@ -179,7 +179,7 @@ impl Field for Bytes {
     }
 }
 
-/// Any JSON, kept as text without blanks; empty: `null`, or nothing.
+/// Arbitrary JSON with whitespace removed; empty if `null` or absent.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Raw(pub(crate) Bytes);
 
@@ -195,7 +195,7 @@ impl Field for Raw {
         if !matches!(value, Value::Null) {
             value.write(&mut json);
         }
-        // Strings may hold what is no UTF-8.
+        // Strings may contain invalid UTF-8.
         self.0 = match String::from_utf8(json) {
             Ok(json) => json.into(),
             Err(error) => String::from_utf8_lossy(error.as_bytes()).into_owned().into(),
@@ -223,7 +223,7 @@ impl<T: Field + Default> Field for Vec<T> {
     }
 }
 
-/// `None` for `null` and for nothing.
+/// `None` if `null` or absent.
 impl<T: Field + Default> Field for Option<T> {
     const KIND: &'static str = T::KIND;
 

@@ -1,10 +1,9 @@
-//! Bodies of requests and answers (docs/http-api.md#bodies), read and written as Go's
-//! `encoding/json` does it, because back ends rely on what it lets pass.
+//! JSON request and response bodies (docs/http-api.md#bodies), compatible with Go's `encoding/json`
+//! because backends rely on its leniency.
 //!
-//! A body is described once, with [`body!`]; reading it goes in two steps. [`Scanner`] checks the
-//! syntax of the first JSON value of the bytes and finds its end; [`value`] then walks the checked
-//! text and hands each member to the [`Field`] of its name. No step recurses deeper than the
-//! description does, so no body can exhaust the stack.
+//! A body is declared with [`body!`] and parsed in two steps. [`Scanner`] validates the syntax of
+//! the first JSON value and finds its end; [`value`] then walks it and passes each member to the
+//! matching [`Field`]. Recursion is limited by the declaration, so no input can overflow the stack.
 
 mod field;
 mod value;
@@ -18,33 +17,34 @@ pub(crate) use self::{
     write::{Base64, LongList, Quoted, Verbatim, to_json, to_json_of_size},
 };
 
-/// How much of a long list is read before others have their turn: bytes that are checked, elements.
+/// The bytes scanned, and the elements parsed, between yields in a long list.
 const PART_SIZE: usize = 256 << 10;
 const PART_COUNT: usize = 4_096;
 
-/// Why a body was not read. The texts are Go's where scenarios or back ends may look at them.
+/// A body parse error. Messages match Go's where conformance scenarios or backends may compare
+/// them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReadError {
-    /// Text that is no JSON, or more of it than is read.
+    /// The input is not JSON or exceeds a limit.
     #[error(transparent)]
     Syntax(#[from] SyntaxError),
-    /// A value of another kind, or a number that the field can't hold.
+    /// A type mismatch, or a number out of the field's range.
     #[error("json: cannot unmarshal {found} into {field} of type {wanted}")]
     Kind {
-        /// What was there.
+        /// The actual JSON type.
         found: String,
-        /// Where, by names.
+        /// The path of the field.
         field: String,
-        /// What should be there.
+        /// The expected type.
         wanted: &'static str,
     },
-    /// Bytes that aren't base64: the place in the text.
+    /// Invalid base64 at this offset.
     #[error("illegal base64 data at input byte {0}")]
     Base64(usize),
 }
 
-/// Reads the first JSON value of a body; what follows it is not looked at, and a byte-order mark
-/// before it neither. Lists have at most `count_max` elements.
+/// Parses the first JSON value of a body, ignoring a byte-order mark and trailing data. Lists may
+/// have at most `count_max` elements.
 pub(crate) fn read<T: Field + Default>(body: &[u8], count_max: usize) -> Result<T, ReadError> {
     let text = first_value(without_mark(body), count_max)?;
     let mut target = T::default();
@@ -54,7 +54,7 @@ pub(crate) fn read<T: Field + Default>(body: &[u8], count_max: usize) -> Result<
     Ok(target)
 }
 
-/// Reads a list that may be long. Others have their turn whenever it pauses.
+/// Parses a potentially long list, calling `pause` periodically to yield.
 pub(crate) async fn read_list<T: Field + Default>(
     body: &[u8],
     count_max: usize,
@@ -85,7 +85,7 @@ fn without_mark(body: &[u8]) -> &[u8] {
     body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body)
 }
 
-/// Describes a body: a struct, and how its members are read.
+/// Declares a body struct and its parser.
 ///
 /// ```text
 /// body! {
@@ -94,8 +94,8 @@ fn without_mark(body: &[u8]) -> &[u8] {
 /// }
 /// ```
 ///
-/// A member's name is the field's. Names match in any case; of a repeated name the last one
-/// counts; unknown ones are skipped; `null` leaves what is there.
+/// Keys match field names case-insensitively. The last duplicate wins, unknown keys are skipped,
+/// and `null` leaves a field unchanged.
 macro_rules! body {
     ($(#[$meta:meta])* $name:ident { $($field:ident: $type:ty,)* }) => {
         $(#[$meta])*
@@ -129,12 +129,12 @@ macro_rules! body {
 
 pub(crate) use body;
 
-/// A body whose type is not known to who holds this.
+/// A type-erased body declaration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AnyBody {
-    /// Reads it, for what is wrong.
+    /// Parses a body, only to validate it.
     pub(crate) check: fn(&[u8]) -> Result<(), ReadError>,
-    /// Its description as a JSON schema.
+    /// Returns the JSON schema.
     pub(crate) schema: fn() -> serde_json::Value,
 }
 
@@ -144,8 +144,8 @@ impl AnyBody {
     }
 }
 
-/// Feeds arbitrary bytes to the body reader of every route, the base64 reader and the writer: the
-/// entry of the fuzz target. Must never panic, whatever the bytes.
+/// Fuzz entry point: feeds arbitrary bytes to every route's body parser, the base64 decoder and the
+/// serializer. Must never panic.
 pub fn fuzz_body(bytes: &[u8]) {
     for body in crate::routes::rows().filter_map(|row| row.body.as_ref()) {
         let _ = (body.kind.check)(bytes).map_err(|error| error.to_string());

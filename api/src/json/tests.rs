@@ -157,7 +157,7 @@ fn answers_are_written_as_go_does() {
     );
 }
 
-/// JSON text, and what it says of the field `uid` and `kind`.
+/// Generates arbitrary JSON values.
 fn any_json() -> impl Strategy<Value = serde_json::Value> {
     let leaf = prop_oneof![
         Just(serde_json::Value::Null),
@@ -167,7 +167,7 @@ fn any_json() -> impl Strategy<Value = serde_json::Value> {
         any::<String>().prop_map(Into::into),
     ];
     leaf.prop_recursive(4, 32, 6, |inner| {
-        // Names of real bodies, so that their readers are reached.
+        // Real field names, to exercise their parsers.
         let known = prop::sample::select(vec![
             "uid",
             "list",
@@ -259,7 +259,7 @@ proptest! {
 
     #[test]
     fn what_serde_refuses_is_refused(text in r#"[\[\]{}:,"\\a0-9e.+\- tn]{0,12}"#) {
-        // Not a `Value`: that one refuses numbers which no float can hold.
+        // Not `Value`, which rejects numbers outside the float range.
         let whole: Result<serde::de::IgnoredAny, _> = serde_json::from_str(&text);
         let first = first_value(text.as_bytes(), usize::MAX);
         if whole.is_ok() {
@@ -278,7 +278,7 @@ proptest! {
     fn bytes_survive_a_round_trip(bytes: Vec<u8>, at in any::<prop::sample::Index>()) {
         let json = to_json(&Base64(&bytes));
         prop_assert_eq!(read::<Bytes>(&json), Ok(Bytes::from(bytes.clone())));
-        // A line break anywhere makes no difference, though it goes another way.
+        // A line break takes another code path but decodes the same.
         let mut text = json[1..json.len() - 1].to_vec();
         text.insert(at.index(text.len() + 1), b'\n');
         prop_assert_eq!(decode_base64(&text), Ok(bytes));
@@ -312,7 +312,7 @@ fn a_list_is_read_as_far_as_its_bound() {
         )
     };
     assert_eq!(list("{}", 100, "]}").unwrap().inners.len(), 100);
-    // What stands behind it is no JSON, and is not looked at.
+    // The invalid JSON after the limit is never scanned.
     assert_eq!(list("{}", 101, ",#").unwrap_err(), SyntaxError::TooMany { max: 100 }.into());
     let members = ["\"a\":0"; 101].join(",");
     assert!(read::<Outer>(format!("{{{members}}}").as_bytes()).is_err());

@@ -1,11 +1,11 @@
-//! A walk over text that [`super::scan`] has checked. Where the text is not as it should be (it
-//! can't happen), the walk ends early; it never panics.
+//! Zero-copy traversal of JSON that the scanner has validated. On malformed input it stops early
+//! and never panics.
 
 use std::borrow::Cow;
 
 use memchr::{memchr, memchr2};
 
-/// A JSON value in checked text.
+/// A value in validated JSON.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Value<'a> {
     Null,
@@ -35,12 +35,12 @@ pub(crate) struct Members<'a> {
 }
 
 impl<'a> Value<'a> {
-    /// The value whose checked text this is.
+    /// Wraps validated JSON.
     pub(crate) fn of(text: &'a [u8]) -> Self {
         Rest(text).value().unwrap_or(Self::Null)
     }
 
-    /// What it is, in Go's words.
+    /// Go's name for the value's type.
     pub(crate) fn kind(&self) -> String {
         match self {
             Self::Null => "null".to_owned(),
@@ -54,7 +54,7 @@ impl<'a> Value<'a> {
 }
 
 impl Value<'_> {
-    /// The value as JSON, without the blanks between its parts.
+    /// Writes the value as compact JSON.
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Null => out.extend_from_slice(b"null"),
@@ -101,7 +101,7 @@ impl<'a> Iterator for Members<'a> {
     }
 }
 
-/// Text that is not walked yet.
+/// The unconsumed input.
 #[derive(Clone, Copy, Debug)]
 struct Rest<'a>(&'a [u8]);
 
@@ -112,7 +112,7 @@ impl<'a> Rest<'a> {
         }
     }
 
-    /// Skips blanks and one byte, if it is this one.
+    /// Skips whitespace, then `byte` if present.
     fn skip(&mut self, byte: u8) {
         self.blanks();
         if let [first, rest @ ..] = self.0
@@ -122,7 +122,7 @@ impl<'a> Rest<'a> {
         }
     }
 
-    /// Writes what is left without its blanks, in brackets.
+    /// Writes the remaining input between brackets, without whitespace.
     fn write(&self, out: &mut Vec<u8>, open: u8, close: u8) {
         out.push(open);
         let mut rest = self.0;
@@ -137,7 +137,7 @@ impl<'a> Rest<'a> {
         out.push(close);
     }
 
-    /// Cuts off the first bytes.
+    /// Consumes `size` bytes.
     fn take(&mut self, size: usize) -> &'a [u8] {
         let (head, tail) = self.0.split_at_checked(size).unwrap_or((self.0, &[]));
         self.0 = tail;
@@ -173,14 +173,14 @@ impl<'a> Rest<'a> {
         })
     }
 
-    /// Takes a string; its text without the quotes.
+    /// Consumes a string and returns it without quotes.
     fn string(&mut self) -> &'a [u8] {
         let size = string_size(self.0);
         let whole = self.take(size);
         whole.get(1..size.saturating_sub(1)).unwrap_or_default()
     }
 
-    /// Takes an array or object; its text without the brackets.
+    /// Consumes an array or object and returns it without brackets.
     fn nested(&mut self) -> &'a [u8] {
         let mut depth = 0_usize;
         let mut place = 0;
@@ -220,13 +220,12 @@ fn string_size(text: &[u8]) -> usize {
 }
 
 impl<'a> Text<'a> {
-    /// The characters meant: escapes resolved; what is no UTF-8 and half a surrogate pair become
-    /// U+FFFD.
+    /// Resolves escapes. Invalid UTF-8 and unpaired surrogates become U+FFFD.
     pub(crate) fn decode(&self) -> String {
         self.meant().into_owned()
     }
 
-    /// The same, copied only where it is not as written.
+    /// Like [`Self::decode`], but borrows if possible.
     pub(super) fn meant(&self) -> Cow<'a, str> {
         if memchr(b'\\', self.0).is_none()
             && let Ok(text) = str::from_utf8(self.0)
@@ -249,10 +248,11 @@ impl<'a> Text<'a> {
         !self.0.is_empty() && self.0.iter().all(u8::is_ascii_digit)
     }
 
-    /// Whether it is a member's name: ASCII letters match in any case, and so do the two letters
-    /// that Unicode folds to `s` and `k`, as in Go.
+    /// Whether this key matches `name`, ignoring ASCII case. As in Go, the two characters that
+    /// Unicode folds to `s` and `k` also match.
     pub(crate) fn is(&self, name: &str) -> bool {
-        // Names are ASCII. Escapes and those two letters take more bytes than what they mean.
+        // Names are ASCII, so escapes and those two characters make a matching key longer than the
+        // name.
         if self.0.len() <= name.len() {
             return self.0.eq_ignore_ascii_case(name.as_bytes());
         }
@@ -271,7 +271,7 @@ fn fold(letter: char) -> char {
     }
 }
 
-/// Resolves the escape at the start of the text; what follows it.
+/// Decodes the leading escape and returns the remaining input.
 fn push_escape<'a>(text: &mut String, escape: &'a [u8]) -> &'a [u8] {
     let [_, letter, rest @ ..] = escape else {
         return &[];
@@ -304,7 +304,7 @@ fn push_escape<'a>(text: &mut String, escape: &'a [u8]) -> &'a [u8] {
     rest
 }
 
-/// Four hexadecimal digits, and what follows them.
+/// Parses four hex digits and also returns the remaining input.
 fn code_unit(text: &[u8]) -> (u32, &[u8]) {
     let (digits, rest) = text.split_at_checked(4).unwrap_or((text, &[]));
     let digits = str::from_utf8(digits).unwrap_or_default();

@@ -1,7 +1,7 @@
-//! JSON as Go writes it: `<`, `>`, `&` and two separators escaped, bytes as base64, no blanks, no
-//! line break at the end. The order of keys is that of the fields.
+//! A Go-compatible JSON serializer: it escapes `<`, `>`, `&`, U+2028 and U+2029, encodes bytes as
+//! base64, and emits no whitespace or trailing newline. Keys follow field order.
 //!
-//! Values go straight into the answer's buffer; most texts have nothing to escape and are copied
+//! Values are written directly to the response buffer. Most strings need no escaping and are copied
 //! whole.
 
 use std::fmt;
@@ -21,7 +21,7 @@ pub(crate) fn to_json<T: Serialize + ?Sized>(value: &T) -> Bytes {
     to_json_of_size(value, 128)
 }
 
-/// A value as JSON that has about this many bytes.
+/// Serializes into a buffer preallocated with `size` bytes.
 pub(crate) fn to_json_of_size<T: Serialize + ?Sized>(value: &T, size: usize) -> Bytes {
     let mut out = Vec::with_capacity(size);
     let written = value.serialize(Json::at(&mut out));
@@ -29,7 +29,7 @@ pub(crate) fn to_json_of_size<T: Serialize + ?Sized>(value: &T, size: usize) -> 
     out.into()
 }
 
-/// An object whose last field is a long list: that is written item by item.
+/// Incrementally writes an object whose last field is a long list.
 pub(crate) struct LongList {
     out: Vec<u8>,
 }
@@ -37,7 +37,7 @@ pub(crate) struct LongList {
 impl LongList {
     const END: &'static [u8] = b"]}";
 
-    /// The object with an empty list; about how many bytes it will have.
+    /// Starts from the object with an empty list. `size` estimates the final size in bytes.
     pub(crate) fn of<T: Serialize>(object: &T, size: usize) -> Self {
         let mut out = Vec::with_capacity(size);
         let written = object.serialize(Json::at(&mut out));
@@ -75,10 +75,10 @@ impl Serialize for Quoted {
     }
 }
 
-/// Text that is JSON already.
+/// Pre-serialized JSON.
 pub(crate) struct Verbatim<'a>(pub(crate) &'a str);
 
-/// The name by which [`Json`] knows [`Verbatim`].
+/// The newtype name by which [`Json`] recognizes [`Verbatim`].
 const VERBATIM: &str = "Verbatim";
 
 impl Serialize for Verbatim<'_> {
@@ -90,11 +90,11 @@ impl Serialize for Verbatim<'_> {
 /// Writes one value at the end of the buffer.
 struct Json<'a> {
     out: &'a mut Vec<u8>,
-    /// A text is copied as it is.
+    /// Strings are copied without quoting or escaping.
     is_verbatim: bool,
 }
 
-/// Writes the parts of an array or object, and its end.
+/// Writes the elements and closing bracket of an array or object.
 struct Parts<'a> {
     out: &'a mut Vec<u8>,
     end: &'static [u8],
@@ -102,7 +102,7 @@ struct Parts<'a> {
 
 type Written = Result<(), fmt::Error>;
 
-/// Whether a byte of a text can't stand for itself. 0xe2 begins the two separators, and others.
+/// Whether a byte may need escaping. 0xe2 starts U+2028 and U+2029, among others.
 fn is_special(byte: u8) -> bool {
     byte < b' ' || matches!(byte, b'"' | b'\\' | b'<' | b'>' | b'&' | 0xe2)
 }
@@ -128,7 +128,7 @@ impl<'a> Json<'a> {
         let out = self.out;
         out.reserve(text.len() + 2);
         out.push(b'"');
-        // Without a way out of the loop, which lets it look at many bytes at once.
+        // No early exit, so that the loop vectorizes.
         if text.bytes().fold(false, |found, byte| found | is_special(byte)) {
             text.chars().for_each(|letter| escape(out, letter));
         } else {
@@ -166,7 +166,7 @@ impl Parts<'_> {
         matches!(self.out.last(), Some(b'[' | b'{'))
     }
 
-    /// A comma, unless it is the first part.
+    /// Writes a comma, except before the first element.
     fn next(&mut self) {
         if !self.is_first() {
             self.out.push(b',');
@@ -388,7 +388,7 @@ impl SerializeStruct for Parts<'_> {
     }
 }
 
-/// Maps with texts as keys.
+/// Maps with string keys.
 impl SerializeMap for Parts<'_> {
     type Ok = ();
     type Error = fmt::Error;

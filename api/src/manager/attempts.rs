@@ -1,5 +1,5 @@
-//! How often passwords may be guessed: by an address, and for a user name, because a gateway makes all
-//! addresses one, and a guesser may have many.
+//! Rate limiting of failed logins, per address and per username: a reverse proxy can merge all
+//! addresses, and an attacker may have many.
 
 use std::{
     collections::HashMap,
@@ -13,19 +13,19 @@ use std::{
 
 use jindou_core::networks::customer;
 
-/// Wrong guesses that an address has at once.
+/// The burst of failed logins allowed per address.
 const BURST: i64 = 20;
-/// The same for a user name: many, because whoever uses them up keeps the user out.
+/// The burst per username. It is large, because exhausting it locks the user out.
 const NAME_BURST: i64 = 100;
-/// Milliseconds until there is one more.
+/// The time to regain one attempt.
 const PAUSE_MS: i64 = 5_000;
-/// Addresses and names that are remembered. One that is forgotten too early has its guesses anew.
+/// The number of addresses and names tracked. Eviction resets a key's limit.
 const COUNTED_MAX: usize = 10_000;
 
-/// The wrong guesses of late, and who was refused for what it showed, shared by the shards of a node.
+/// Recent failed logins and authentication failure counters, shared by a node's shards.
 #[derive(Debug, Default)]
 pub struct Attempts {
-    /// The unix ms at which all guesses are back.
+    /// The Unix ms at which each key has regained all attempts.
     back_ms: Mutex<HashMap<Counted, i64>>,
     failed: AtomicU64,
     limited: AtomicU64,
@@ -33,18 +33,17 @@ pub struct Attempts {
     rights: AtomicU64,
 }
 
-/// What guesses are counted by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Counted {
     Address(IpAddr),
-    /// A digest of it, so that no name takes more room than another.
+    /// A hash of the username, so that keys have a fixed size.
     Name(u64),
 }
 
-/// The guesses are used up.
+/// No attempts are left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limited {
-    /// Seconds until there is one more.
+    /// Seconds until the next attempt.
     pub(super) wait_s: i64,
 }
 
@@ -64,12 +63,12 @@ impl Counted {
 }
 
 impl Attempts {
-    /// Whether an address may try a password of this user now.
+    /// Checks whether this address may attempt a login as this user now.
     pub(super) fn check(&self, ip: IpAddr, name: &str, now_ms: i64) -> Result<(), Limited> {
         let known = self.back_ms.lock().unwrap_or_else(PoisonError::into_inner);
         let wait_ms = |counted: Counted| {
             let back_ms = known.get(&counted).copied().unwrap_or(now_ms);
-            // A clock that was set back must not lock anybody out for longer than a full wait.
+            // A backward clock step must not extend a lockout beyond one full wait.
             let used_ms = back_ms.saturating_sub(now_ms).min(counted.burst() * PAUSE_MS);
             used_ms - (counted.burst() - 1) * PAUSE_MS
         };
@@ -81,7 +80,7 @@ impl Attempts {
         Err(Limited { wait_s: (wait_ms + 999) / 1000 })
     }
 
-    /// An address guessed wrong.
+    /// Records a failed login.
     pub(super) fn failed(&self, ip: IpAddr, name: &str, now_ms: i64) {
         self.failed.fetch_add(1, Ordering::Relaxed);
         let mut known = self.back_ms.lock().unwrap_or_else(PoisonError::into_inner);
@@ -94,28 +93,28 @@ impl Attempts {
         }
     }
 
-    /// Somebody has shown a token that opens nothing.
+    /// Counts a request with an invalid token.
     pub(crate) fn refused_token(&self) {
         self.tokens.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Somebody has no right to what was asked for.
+    /// Counts a request that lacked permission.
     pub(crate) fn refused_right(&self) {
         self.rights.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How often either was so: tokens, rights.
+    /// The numbers of invalid tokens and denied requests.
     pub(crate) fn refused(&self) -> (u64, u64) {
         (self.tokens.load(Ordering::Relaxed), self.rights.load(Ordering::Relaxed))
     }
 
-    /// Log-ins with a wrong name or password, and those that were not looked at.
+    /// The numbers of failed and rate-limited logins.
     pub(crate) fn counts(&self) -> (u64, u64) {
         (self.failed.load(Ordering::Relaxed), self.limited.load(Ordering::Relaxed))
     }
 }
 
-/// When all that are remembered are guessing, the one that did so least is forgotten.
+/// Evicts expired keys from a full table, or else the key with the fewest recent failures.
 fn make_room(known: &mut HashMap<Counted, i64>, counted: Counted, now_ms: i64) {
     if known.len() < COUNTED_MAX || known.contains_key(&counted) {
         return;

@@ -1,4 +1,4 @@
-//! Who calls: told by the manager token, by a token of a log-in, or by where the call comes from.
+//! Authenticates callers by manager token, login token or source address.
 
 use std::net::IpAddr;
 
@@ -14,51 +14,51 @@ use crate::{api::Api, http::HttpRequest, query::Query, secret::same};
 
 /// The header that carries `managerToken`.
 pub(crate) const TOKEN: HeaderName = HeaderName::from_static("token");
-/// What a gateway adds when it speaks for others.
+/// Forwarding headers set by reverse proxies.
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
-/// Who calls.
+/// The identity of a request's sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// Has shown the manager token: may do everything.
+    /// Presented the manager token; has all permissions.
     Manager,
-    /// A plugin of this node: may do everything, and hears more of what became of it.
+    /// A local plugin; has all permissions and receives more detailed errors.
     Plugin,
-    /// Has shown the token of a log-in that goes on.
+    /// Presented a valid login token.
     User(Login),
-    /// Sits on this machine, and no manager token is set: may do everything, if it is an operator's program
-    /// ([`crate::Node::is_operators`]).
+    /// A loopback client while no manager token is set. Has all permissions if it is an operator's
+    /// process ([`crate::Node::is_operator_process`]).
     Local,
-    /// Nobody known.
+    /// Not authenticated.
     Anyone,
 }
 
-/// Why nobody is let in: what the manager port says (docs/http-api.md#manager-port).
+/// An authentication failure on the manager port (docs/http-api.md#manager-port).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refused {
-    /// Nothing was shown.
+    /// No token was presented.
     #[error("Authorization header is required")]
     Missing,
-    /// What was shown is no good.
+    /// The token failed verification.
     #[error("Invalid token: {0}")]
     Invalid(JwtError),
-    /// The user is gone, has another password or has logged out.
+    /// The user was removed, has a new password or logged out.
     #[error("the log-in has ended")]
     Ended,
-    /// This node can't say: it has not got the key yet.
+    /// This node does not have the signing key yet.
     #[error("the key of log-ins is not known yet")]
     NoKey,
 }
 
 impl Refused {
-    /// Whether a token was shown that nobody was ever given.
+    /// Whether the token was never issued, as opposed to expired or revoked.
     pub(crate) fn is_guess(self) -> bool {
         matches!(self, Self::Invalid(error) if error != JwtError::Expired)
     }
 }
 
-/// The token of a log-in that a request shows, in a header or else in the query.
+/// The login token from the Authorization header, or else from the query.
 fn shown<'a>(headers: &'a HeaderMap, query: &'a Query) -> &'a str {
     let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let text = header.filter(|text| !text.is_empty()).unwrap_or(query.text("Authorization"));
@@ -79,7 +79,7 @@ impl Api {
         self.wants_manager_token() && same(given, self.settings.manager_token.as_bytes())
     }
 
-    /// Whether the request shows what opens `/metrics`, as Prometheus does.
+    /// Whether the request has a bearer token for `/metrics`, as Prometheus sends it.
     pub(crate) fn shows_metrics_token(&self, headers: &HeaderMap) -> bool {
         let given = headers.get(AUTHORIZATION).map_or(&b""[..], HeaderValue::as_bytes);
         let given = given.strip_prefix(b"Bearer ").unwrap_or_default();
@@ -87,13 +87,13 @@ impl Api {
         token.is_some_and(|token| same(given, token.reveal())) || self.is_manager_token(given)
     }
 
-    /// Whether the request shows the manager token that is set.
+    /// Whether the request has the correct manager token.
     pub(crate) fn shows_manager_token(&self, headers: &HeaderMap) -> bool {
         headers.get(TOKEN).is_some_and(|given| self.is_manager_token(given.as_bytes()))
     }
 
-    /// Who calls the API port. What was shown and is no good makes nobody of the caller, and is no
-    /// reason to refuse (docs/http-api.md#who-is-let-in).
+    /// Identifies a caller on the API port. An invalid login token is ignored, not rejected
+    /// (docs/http-api.md#who-is-let-in).
     pub(crate) async fn caller(&self, request: &HttpRequest, query: &Query) -> Caller {
         if self.shows_manager_token(&request.headers) {
             return Caller::Manager;
@@ -105,7 +105,7 @@ impl Api {
         }
     }
 
-    /// Who calls the manager port; nobody gets in unknown.
+    /// Authenticates a caller on the manager port, which rejects anonymous requests.
     pub(crate) async fn manager_caller(
         &self,
         request: &HttpRequest,
@@ -117,7 +117,7 @@ impl Api {
         self.user(request, query).await.map(Caller::User)
     }
 
-    /// The log-in whose token is shown, if it has not ended.
+    /// Verifies the login token and checks that it is not revoked.
     async fn user(&self, request: &HttpRequest, query: &Query) -> Result<Login, Refused> {
         let token = shown(&request.headers, query);
         if token.is_empty() {
@@ -131,8 +131,8 @@ impl Api {
         if goes_on { Ok(login) } else { Err(Refused::Ended) }
     }
 
-    /// Whether a program on this machine calls; not a page in its browser, and not a gateway there
-    /// that says that it speaks for others. With a manager token set, that is what counts.
+    /// Whether the request comes from a local process other than a browser or a reverse proxy that
+    /// sets forwarding headers. Always false if a manager token is set.
     fn is_local(&self, request: &HttpRequest) -> bool {
         const FOR_OTHERS: [&str; 4] = ["origin", "forwarded", "x-forwarded-for", "x-real-ip"];
 
@@ -142,8 +142,7 @@ impl Api {
     }
 }
 
-/// Where a request comes from: the other end of the connection, or whom a gateway names that is
-/// believed (`trustedProxies`).
+/// The client address: the socket's peer, or the address forwarded by one of `trustedProxies`.
 pub(crate) fn client_ip(request: &HttpRequest, trusted: &Networks) -> IpAddr {
     let peer = request.peer.ip().to_canonical();
     if !trusted.contains(peer) {
@@ -157,8 +156,7 @@ pub(crate) fn client_ip(request: &HttpRequest, trusted: &Networks) -> IpAddr {
 }
 
 impl Caller {
-    /// Whether a right to write on `resource` is the caller's. `is_open`: whoever is not known may
-    /// do it too, as in v2.
+    /// Whether the caller may write `resource`. `is_open` also allows anonymous callers, as in v2.
     pub(super) fn may_write(&self, users: &[ManagerUser], resource: &str, is_open: bool) -> bool {
         match self {
             Self::Manager | Self::Plugin | Self::Local => true,
@@ -167,7 +165,7 @@ impl Caller {
         }
     }
 
-    /// Whether a right to read `resource` is the caller's. Only who has logged in is asked for one.
+    /// Whether the caller may read `resource`. Only logged-in users are restricted.
     pub(crate) fn may_read(&self, users: &[ManagerUser], resource: &str) -> bool {
         match self {
             Self::User(login) => login.may(users, resource, 'r'),

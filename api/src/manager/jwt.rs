@@ -1,33 +1,33 @@
-//! Tokens of manager log-ins: JWT with HS256 and nothing else (RFC 7519, RFC 7515).
+//! Manager login tokens: JWTs, with HS256 only (RFC 7519, RFC 7515).
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use hmac::{Hmac, Mac as _};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
-/// The longest token that is looked at, in bytes.
+/// The maximum token size in bytes.
 const SIZE_MAX: usize = 4096;
 
-/// What a token of ours says of itself: `{"alg":"HS256","typ":"JWT"}`.
+/// The encoded header `{"alg":"HS256","typ":"JWT"}`.
 const HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
 
-/// What a log-in puts into a token.
+/// The claims of a login token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claims {
-    /// Who issued it; not looked at again.
+    /// The issuer; not validated.
     #[serde(default)]
     pub(super) iss: String,
-    /// Unix seconds from which on it is void.
+    /// The expiry time in Unix seconds.
     pub(super) exp: i64,
-    /// Unix seconds at which it was issued; not looked at again, for clocks of nodes differ.
+    /// The issue time in Unix seconds; not validated, because node clocks differ.
     #[serde(default)]
     pub(super) iat: i64,
     #[serde(default)]
     pub(super) username: String,
-    /// What the password was ([`password_mark`]); empty: whoever signed it did not know.
+    /// The [`password_fingerprint`] at login; empty if the signer did not know the password.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) pwd: String,
-    /// Makes tokens of the same second differ.
+    /// Distinguishes tokens issued in the same second.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) jti: String,
 }
@@ -37,22 +37,21 @@ struct Header {
     alg: String,
 }
 
-/// Why a token is refused. Says nothing about the key.
+/// A token verification error. Reveals nothing about the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum JwtError {
     /// Not three parts of base64url, or too long.
     #[error("the token is malformed")]
     Malformed,
-    /// `none`, or another algorithm than ours.
+    /// Any algorithm but HS256, including `none`.
     #[error("the token is not signed with HS256")]
     Algorithm,
-    /// Signed with another key, or changed.
+    /// Signed with another key, or tampered with.
     #[error("the token's signature is invalid")]
     Signature,
-    /// Its time is over.
     #[error("the token is expired")]
     Expired,
-    /// It names nobody, or has no end.
+    /// The username or expiry is missing.
     #[error("Invalid jwt token")]
     Claims,
 }
@@ -64,9 +63,9 @@ fn mac(key: &[u8], text: &str) -> Option<Hmac<Sha256>> {
     Some(mac)
 }
 
-/// Tells whether a password is still the same, to who has the key and to nobody else.
+/// A keyed hash that detects password changes and reveals nothing without the key.
 pub(super) fn password_mark(key: &[u8], name: &str, password: &[u8]) -> Option<String> {
-    // No signed text has a zero byte.
+    // Domain separation: a token's signing input never contains a zero byte.
     let mac = mac(key, name)?.chain_update([0]).chain_update(password);
     Some(URL_SAFE_NO_PAD.encode(mac.finalize().into_bytes()))
 }
@@ -79,8 +78,8 @@ pub(super) fn sign(claims: &Claims, key: &[u8]) -> Option<String> {
     Some(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
 }
 
-/// What a token says, if this key signed it and its time is not over. The signature is compared in
-/// constant time, and before anything that it covers is believed.
+/// Returns the claims of an unexpired token signed with `key`. The signature is compared in
+/// constant time before any claim is trusted.
 pub(super) fn verify(token: &str, key: &[u8], now_s: i64) -> Result<Claims, JwtError> {
     if token.len() > SIZE_MAX {
         return Err(JwtError::Malformed);

@@ -20,25 +20,26 @@ use crate::{
     secret::{Secret, same},
 };
 
-/// Who may log in, and what a log-in gives.
+/// Manager users and login token settings.
 #[derive(Clone, Debug)]
 pub struct LoginSettings {
     /// `auth.users`.
     pub users: Vec<ManagerUser>,
-    /// `jwt.secret`; `None`: a key that the cluster draws and keeps ([`Node::login_key`]).
+    /// `jwt.secret`. `None` uses the key that the cluster generates and stores
+    /// ([`Node::login_key`]).
     pub key: Option<Secret>,
     /// `jwt.expire`, seconds.
     pub expire_s: i64,
     /// `jwt.issuer`.
     pub issuer: String,
-    /// Whose word about where a call comes from is believed.
+    /// Proxies whose forwarding headers are trusted.
     pub trusted_proxies: Networks,
-    /// What was guessed wrong, shared by all shards.
+    /// Failed attempts, shared by all shards.
     pub attempts: Arc<Attempts>,
 }
 
 impl Default for LoginSettings {
-    /// `guest`, who reads.
+    /// A single read-only user, `guest`.
     fn default() -> Self {
         let reads = Right { resource: "*".to_owned(), actions: "r".to_owned() };
         Self {
@@ -69,8 +70,8 @@ struct LoginJson {
     username: String,
 }
 
-/// POST /manager/login. Wrong guesses are limited; what it costs to answer does not
-/// tell whether there is such a user, or how much of the password was right.
+/// POST /manager/login. Failed attempts are rate-limited. Timing reveals neither whether the user
+/// exists nor how much of the password matched.
 pub(crate) async fn login(api: &Api, call: &Call) -> ApiResult {
     let body: LoginBody = call.read()?;
     if body.password.is_empty() {
@@ -102,8 +103,8 @@ pub(crate) async fn login(api: &Api, call: &Call) -> ApiResult {
     Ok(value(&LoginJson { exp, permissions: user.permissions(), token, username }))
 }
 
-/// The user whose name and password these are. Digests are compared, of every user: their number
-/// is all that the duration depends on.
+/// Finds the user with these credentials. Compares digests for every user, so timing depends only
+/// on the number of users.
 fn find<'a>(users: &'a [ManagerUser], body: &LoginBody) -> Option<&'a ManagerUser> {
     let digest = |text: &[u8]| Sha256::digest(text);
     let (name, password) = (digest(body.username.as_bytes()), digest(body.password.as_bytes()));
@@ -133,7 +134,7 @@ fn too_many(Limited { wait_s }: Limited) -> HttpResponse {
 }
 
 impl Api {
-    /// The key that signs tokens of log-ins: the configured one, else the cluster's.
+    /// The signing key for login tokens: the configured one, or else the cluster's.
     pub(crate) async fn login_key(&self) -> Result<Secret, String> {
         match &self.settings.login.key {
             Some(key) => Ok(key.clone()),

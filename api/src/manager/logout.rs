@@ -1,9 +1,9 @@
-//! When a log-in ends before its token does: the user is gone or has another password, or has logged
-//! out (POST /manager/logout).
+//! Revocation of login tokens when the user is removed, gets a new password or logs out (POST
+//! /manager/logout).
 //!
-//! Who has logged out stands in group 0, so that every node knows: `logout/USER/N` is the token and the
-//! Unix second at which it ends anyhow. There are so many N, because a key that goes leaves a row behind.
-//! When all are taken `logout/USER/all` ends everything that was issued until that second.
+//! Logouts are stored in the metadata group, so every node sees them. `logout/USER/N` holds a token
+//! digest and its expiry in Unix seconds. N is limited because a deleted key leaves a row behind.
+//! When all are in use, `logout/USER/all` revokes every token issued up to that second.
 
 use std::fmt::Write as _;
 
@@ -24,24 +24,24 @@ use crate::{
     secret::{Secret, same},
 };
 
-/// Log-ins of a user that are remembered one by one.
+/// The number of individually revoked tokens per user.
 const REMEMBERED_MAX: usize = 200;
-/// Stands for every token of a user.
+/// Matches every token of a user.
 const ALL: &str = "all";
-/// How often a place is looked for, when others log out at the same time.
+/// Attempts to find a free key during concurrent logouts.
 const TRIES_MAX: usize = 5;
 
-/// A log-in, by the token that was shown.
+/// A login session, identified by its token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Login {
     pub(crate) name: String,
-    /// Names the token, and does not tell it.
+    /// A digest of the token.
     token: String,
     issued_s: i64,
     ends_s: i64,
 }
 
-/// What a key holds.
+/// The value of a logout key.
 struct Ended<'a> {
     token: &'a str,
     ends_s: i64,
@@ -54,7 +54,7 @@ impl<'a> Ended<'a> {
     }
 }
 
-/// A short name for a text of any length, fit for a key.
+/// A short hex digest for use in keys.
 fn digest(text: &str) -> String {
     let digest = Sha256::digest(text);
     digest.iter().take(16).fold(String::new(), |mut hex, byte| {
@@ -70,21 +70,21 @@ impl Login {
         Self { name, token: digest(token), issued_s: claims.iat, ends_s: claims.exp }
     }
 
-    /// Whether its user is configured with this right.
+    /// Whether the user has this permission.
     pub(super) fn may(&self, users: &[ManagerUser], resource: &str, action: char) -> bool {
         users.iter().any(|user| user.name == self.name && user.may(resource, action))
     }
 
-    /// What the user's keys begin with.
+    /// The prefix of the user's logout keys.
     fn folder(&self) -> String {
         format!("{LOGOUT_PREFIX}{}/", digest(&self.name))
     }
 }
 
 impl Api {
-    /// Whether the user is there and has the password with which the token was got. Who signs with
-    /// `jwt.secret` elsewhere does not know it; nor did the release before, whose tokens are good until
-    /// all nodes have this one.
+    /// Whether the user exists and still has the password used at login. Tokens without a
+    /// fingerprint come from external signers with `jwt.secret`, or from the previous release; the
+    /// latter stay valid until all nodes are upgraded.
     pub(super) fn is_same_password(&self, claims: &Claims, key: &Secret) -> bool {
         let login = &self.settings.login;
         let Some(user) = login.users.iter().find(|user| user.name == claims.username) else {
@@ -97,7 +97,7 @@ impl Api {
         mark.is_some_and(|mark| same(mark.as_bytes(), claims.pwd.as_bytes()))
     }
 
-    /// Whether the log-in was ended by its user, as far as this node has heard.
+    /// Whether the user has logged out, according to this node's copy of the metadata.
     pub(super) fn has_logged_out(&self, login: &Login) -> bool {
         let ended = self.node.logouts(&login.folder());
         ended.iter().filter_map(|value| Ended::read(value)).any(|ended| login.is_ended_by(&ended))
@@ -109,7 +109,7 @@ impl Login {
         ended.token == self.token || (ended.token == ALL && self.issued_s <= ended.ends_s)
     }
 
-    /// The next step towards ending this login; nothing once it has ended.
+    /// The next writes needed to revoke this login; empty once it is revoked.
     fn writes(&self, known: &Keys, now_s: i64) -> Writes {
         if known
             .values()

@@ -1,9 +1,9 @@
-//! Who may do what: log-ins of manager users, the tokens that they get, and the rights that routes
-//! ask for (docs/settings.md#manager-users).
+//! Authentication and authorization: manager logins, their tokens, and route permissions
+//! (docs/settings.md#manager-users).
 //!
 //! ```text
-//!   POST /manager/login ─► attempts ─► users ─► jwt::sign        every other call
-//!                                                 jwt::verify ─► Caller ─► rights ─► handler
+//! POST /manager/login ─► rate_limit ─► users ─► jwt::sign
+//! other requests      ─► jwt::verify ─► Caller ─► permissions ─► handler
 //! ```
 
 mod attempts;

@@ -1,5 +1,5 @@
-//! The manager's pages below /web of its port, built from `api/web/src/manager`: a single-page application, so every path
-//! that is no file of it shows its index.
+//! Serves the manager's web UI, built from `api/web/src/manager`, under /web. It is a single-page
+//! application, so unknown paths return the index.
 
 use http::{
     HeaderName, HeaderValue, StatusCode,
@@ -20,8 +20,7 @@ const FILES: [StaticFile; 5] = [
     static_file!("manager", "licences.txt", "text/plain; charset=utf-8"),
 ];
 
-/// What the pages may do: load their own files and ask their own node. No other page may frame them, where it could have
-/// an operator press buttons unseen.
+/// Restricts the UI to its own files and node, and forbids framing to prevent clickjacking.
 const HEADERS: [(HeaderName, HeaderValue); 3] = [
     (
         CONTENT_SECURITY_POLICY,
@@ -53,7 +52,7 @@ mod tests {
 
     use super::*;
 
-    /// The address of each file changes with its contents; `build.js` and the server must agree on it.
+    /// File URLs contain a content hash, on which `build.js` and the server must agree.
     #[test]
     fn the_index_names_its_files_by_their_contents() {
         let index = str::from_utf8(INDEX.bytes).unwrap();

@@ -1,4 +1,4 @@
-//! Which right a route asks for (docs/settings.md#rights).
+//! The permissions that routes require (docs/settings.md#rights).
 
 use http::Method;
 use matchit::Router;
@@ -6,36 +6,36 @@ use matchit::Router;
 use super::{Caller, ManagerUser};
 use crate::routes::{self, Ports, Verb};
 
-/// What everything that is read on the manager port belongs to.
+/// The resource for all reads on the manager port.
 pub(crate) const VIEW: &str = "view";
-/// The same for what stands in messages.
+/// The resource for message payloads.
 pub(crate) const CONTENTS: &str = "messageContent";
 
-/// What a route asks of its caller.
+/// A route's access requirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// Nothing beyond being let in; of GET on the manager port the right to read.
+    /// Only the port's own authentication, plus read permission for GET on the manager port.
     Nothing,
-    /// The right to read a resource, on the manager port.
+    /// Read permission on a resource, enforced on the manager port.
     Read(&'static str),
-    /// The right to write on a resource. On the API port whoever is not known may do it: back ends
-    /// do, and v2 does not ask for more.
+    /// Write permission on a resource. The API port also allows anonymous callers, as v2 does,
+    /// because backends use these routes.
     Known(&'static str),
-    /// The right to write on a resource, on both ports.
+    /// Write permission on a resource, on both ports.
     Always(&'static str),
-    /// The same, and the caller must have shown who it is, on this machine, too.
+    /// Like `Write`, but local callers also need a token.
     Shown(&'static str),
 }
 
-/// The rights that routes ask for.
+/// Maps routes to their access requirements.
 pub(crate) struct Rights {
     post: Router<Need>,
-    /// What all methods but GET ask for in folders that take every one.
+    /// Requirements for non-GET requests under prefixes that accept any method.
     folders: Vec<(&'static str, Need)>,
 }
 
 impl Rights {
-    /// Gathers them from the routes of both ports, also from those that are switched off.
+    /// Builds the table from the routes of both ports, including disabled ones.
     pub(crate) fn new() -> Self {
         let (mut post, mut folders) = (Router::new(), Vec::new());
         for row in routes::rows().filter(|row| row.ports != Ports::Api) {
@@ -58,7 +58,7 @@ impl Rights {
         Self { post, folders }
     }
 
-    /// Whether a caller may use a decoded path that the API port has. Everybody reads there.
+    /// Whether the caller may use a decoded path on the API port, where reads are unrestricted.
     pub(crate) fn allow(
         &self,
         caller: &Caller,
@@ -70,13 +70,13 @@ impl Rights {
         matches!(need, Need::Read(_)) || need.is_met(caller, users)
     }
 
-    /// Whether the API port has it for those alone who are known.
+    /// Whether the route's requirement is [`Access::Write`], which excludes anonymous callers.
     pub(crate) fn is_for_known(&self, method: &Method, path: &str) -> bool {
         matches!(self.need(method, path, Need::Nothing), Need::Always(_))
     }
 
-    /// The same for the manager port: what is not named there is for those who may write
-    /// everything.
+    /// Like [`Self::allow`], for the manager port. Unlisted paths require write permission on all
+    /// resources.
     pub(crate) fn allow_manager(
         &self,
         caller: &Caller,
@@ -102,7 +102,7 @@ impl Rights {
 }
 
 impl Need {
-    /// What the right is for.
+    /// The resource that the permission applies to.
     pub(crate) fn resource(self) -> &'static str {
         match self {
             Self::Nothing => "",

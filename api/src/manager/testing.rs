@@ -7,13 +7,13 @@ use super::{
 };
 use crate::secret::Secret;
 
-/// Who may do everything.
+/// A user with all permissions.
 pub(crate) fn admin() -> ManagerUser {
     let all = Right { resource: "*".to_owned(), actions: "*".to_owned() };
     ManagerUser { name: "admin".to_owned(), password: Secret::new("x"), rights: vec![all] }
 }
 
-/// What a log-in would have given.
+/// A valid login token for that user.
 pub(crate) fn admin_token() -> String {
     let (key, user) = (Secret::new("drawn"), admin());
     let pwd = password_mark(key.reveal(), &user.name, user.password.reveal()).unwrap();

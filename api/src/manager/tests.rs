@@ -33,8 +33,8 @@ fn user(name: &str, rights: &[(&str, &str)]) -> ManagerUser {
     }
 }
 
-/// guest reads, op may migrate slots and kick, admin may do everything; a stopped connection is the
-/// only thing that the node is asked for.
+/// `guest` may read, `op` may also migrate slots and kick, and `admin` has all permissions. The
+/// only shard requests close connections.
 fn fixture() -> Fixture {
     configured("")
 }
@@ -207,7 +207,7 @@ fn guest_reads_and_does_nothing_else() {
         for body in ["{}", "{", ""] {
             let response = fixture.call_manager_with("POST", path, body, guest.clone());
             assert_eq!(seen(&response), refused, "{path} on the manager port");
-            // Who says who it is gets no more on the API port.
+            // A logged-in user has the same permissions on the API port.
             let response = fixture.call_with("POST", path, body, guest.clone());
             assert_eq!(seen(&response), refused, "{path} on the API port");
         }
@@ -265,7 +265,7 @@ fn a_log_in_ends_with_its_user_and_its_password() {
     assert_eq!(ask(vec![all()], false), err("plugin_no and uid is required"));
 }
 
-/// A token that says nothing of the password.
+/// A token without a password fingerprint.
 fn foreign_token() -> HeaderMap {
     let key = Secret::new("drawn");
     let (iss, username) = (String::new(), "admin".to_owned());
@@ -292,7 +292,7 @@ fn tokens_without_a_password_are_those_of_jwt_secret_and_of_the_release_before()
     assert_eq!(ask(false, Some(Secret::new("drawn"))), 200);
 }
 
-/// What group 0 keeps, as the shard that leads it would.
+/// A mock of the metadata group's keys.
 #[derive(Clone, Default)]
 struct Kept(Rc<RefCell<BTreeMap<String, Bytes>>>);
 
@@ -346,7 +346,7 @@ fn who_logs_out_ends_one_log_in_at_every_node() {
     assert_eq!(get(&one), (401, ENDED.to_owned()));
     assert_eq!(end(&one), (401, ENDED.to_owned()));
     assert_eq!(get(&other).0, 200);
-    // Of one user so many are remembered; then all of its log-ins end.
+    // Exceeding the per-user limit revokes all of that user's logins.
     let op = bearer(&fixture, "op");
     for _ in 0..200 {
         assert_eq!(end(&bearer(&fixture, "admin")), fine());
@@ -389,7 +389,7 @@ fn reading_takes_the_right_to_read() {
     };
     assert_eq!(payload("guest"), "bTE=");
     assert_eq!(payload("viewer"), "");
-    // What may not be seen can't be searched for.
+    // Searching payloads requires permission to read them.
     assert_eq!(ask("viewer", "GET", &format!("{messages}&payload=bTE=")), refused);
     assert_eq!(ask("viewer", "POST", "/cluster/message/eventsync"), refused);
     assert_eq!(ask("guest", "POST", "/cluster/message/eventsync").0, 400);
@@ -423,7 +423,7 @@ fn nobody_becomes_the_manager_by_a_login() {
             assert_eq!(fixture.post("/manager/login", &body).0, 400, "{name} {password}");
         }
     }
-    // The manager uid in a token, however it came there, is no user.
+    // The manager uid is not a user, even in a correctly signed token.
     let key = Secret::new("drawn");
     let username = "____manager".to_owned();
     let pwd = super::jwt::password_mark(key.reveal(), &username, b"").unwrap();
@@ -441,7 +441,7 @@ fn on_the_api_port_who_is_not_known_may_do_what_v2_leaves_open() {
     let afar = |path| seen(&fixture.call_from_afar("POST", path, "{}"));
     assert_eq!(afar("/conn/kick"), err("conn_id is 0"));
     assert_eq!(afar("/conn/remove"), err("conn_id is 0"));
-    // Who binds users to plugins must have shown who it is, as in v2.
+    // Binding users to plugins requires a token, as in v2.
     assert_eq!(fixture.post("/plugin/bind", "{}"), (403, NO_RIGHT.to_owned()));
     for path in ["/cluster/slots/1/migrate", "/cluster/channels/g/2/stop", "/stress/start"] {
         assert_eq!(afar(path), (403, NO_RIGHT.to_owned()), "{path}");
@@ -457,7 +457,7 @@ fn on_the_api_port_who_is_not_known_may_do_what_v2_leaves_open() {
     assert_eq!(fixture.call_with("GET", "/varz/setting", "", nonsense).status, StatusCode::OK);
 }
 
-/// nginx names nobody unless it is told to.
+/// nginx sets no forwarding headers by default.
 #[test]
 fn a_gateway_on_the_machine_makes_nobody_its_operator() {
     let fixture = fixture();
@@ -561,7 +561,7 @@ fn a_gateway_is_believed_when_it_is_ours() {
     assert_eq!(ip("198.51.100.1", &[(FORWARDED, "203.0.113.1")]), "198.51.100.1");
     assert_eq!(ip("10.0.0.1", &[]), "10.0.0.1");
     assert_eq!(ip("[::ffff:10.0.0.1]", &[(FORWARDED, "203.0.113.1")]), "203.0.113.1");
-    // A client may put anything in front; the gateway's own word stands last.
+    // A client can forge leading entries; the proxy appends its own last.
     assert_eq!(ip("10.0.0.1", &[(FORWARDED, "1.1.1.1, 203.0.113.1, 10.0.0.2")]), "203.0.113.1");
     assert_eq!(ip("10.0.0.1", &[(FORWARDED, "10.0.0.3, 10.0.0.2")]), "10.0.0.3");
     assert_eq!(ip("127.0.0.1", &[("x-real-ip", "203.0.113.2")]), "203.0.113.2");

@@ -1,21 +1,20 @@
-//! Manager users and what they may do (docs/settings.md#manager-users).
+//! Manager users and their permissions (docs/settings.md#manager-users).
 
 use crate::secret::Secret;
 
-/// A user of the manager pages, from the configuration.
+/// A configured manager user.
 #[derive(Clone, Debug)]
 pub struct ManagerUser {
-    /// Log-in name.
+    /// The login name.
     pub name: String,
     pub password: Secret,
-    /// What it may do.
     pub rights: Vec<Right>,
 }
 
-/// A right to act on a resource.
+/// Grants actions on a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Right {
-    /// A resource id, or `*` for all.
+    /// A resource ID, or `*` for all.
     pub resource: String,
     /// Each letter is an action: `r`, `w`, or `*` for all.
     pub actions: String,
@@ -30,7 +29,7 @@ impl ManagerUser {
         })
     }
 
-    /// The rights as the log-in shows them: `slotMigrate:w,*:r`.
+    /// The permissions as returned by a login: `slotMigrate:w,*:r`.
     pub(crate) fn permissions(&self) -> String {
         let pair = |right: &Right| format!("{}:{}", right.resource, right.actions);
         self.rights.iter().map(pair).collect::<Vec<_>>().join(",")

@@ -1,7 +1,8 @@
-//! Commands that a user missed: /message/sync (docs/http-api.md#missed-commands) and /message/syncack.
+//! Sync of missed command messages: /message/sync (docs/http-api.md#missed-commands) and
+//! /message/syncack.
 //!
-//! What is fetched stands in the user's rows, so that it can be acknowledged on any node. A back end that names
-//! the device that asks gets what this device has not got yet, whatever others have.
+//! Fetched positions are stored in the user's rows, so any node can take the acknowledgement. If
+//! the backend names a device, that device's positions are tracked independently.
 
 use std::collections::BTreeMap;
 
@@ -25,13 +26,13 @@ use crate::{
     stream::{Detail, Streams},
 };
 
-/// The most commands of one answer, and bytes of their content after which it ends.
+/// Limits per response: the number of commands, and the payload bytes after which it ends.
 const LIMIT_MAX: usize = 10_000;
 const SIZE_MAX: usize = 8 << 20;
-/// How many commands are fetched when the back end does not say.
+/// The default number of commands.
 const LIMIT_DEFAULT: usize = 200;
-/// How often positions are asked for: those of a device that comes anew are there the second time, unless others of
-/// the user ask in the same moment.
+/// Attempts to read positions. A new device's positions exist on the second attempt, unless the
+/// user's other devices sync concurrently.
 const TRIES_MAX: usize = 8;
 
 body! {
@@ -44,7 +45,7 @@ body! {
     AckBody { uid: String, device_id: String, last_message_seq: u64, }
 }
 
-/// Whose positions count: the user's, or those of one of its devices.
+/// The owner of the positions: a user or one of their devices.
 struct Reader {
     uid: Name,
     device_id: Option<Name>,
@@ -130,7 +131,7 @@ pub(crate) async fn sync(api: &Api, call: &Call) -> ApiResult {
             break;
         }
         let mut found = above(api, channel.clone(), row.read_to, limit - messages.len()).await?;
-        // Only what is fetched may be acknowledged.
+        // Only fetched commands may be acknowledged.
         let Some(last) = found.last() else { continue };
         positions.push((channel, last.seq));
         found.retain(|message| !row.has(message.seq));
@@ -148,7 +149,7 @@ pub(crate) async fn sync(api: &Api, call: &Call) -> ApiResult {
     Ok(value(&shown.collect::<Vec<_>>()))
 }
 
-/// POST /message/syncack: what the last sync gave is read. Without one it changes nothing.
+/// POST /message/syncack: acknowledges the commands of the last sync. A no-op without one.
 pub(crate) async fn ack(api: &Api, call: &Call) -> ApiResult {
     if api.settings.command_sync_off {
         return Ok(ok());
@@ -164,7 +165,7 @@ pub(crate) async fn ack(api: &Api, call: &Call) -> ApiResult {
     done(&reply, "消息同步回执失败！")
 }
 
-/// Those of the rows whose channel has something above them. Each slot is asked once.
+/// The rows whose channel has commands past their position. Sends one request per Raft group.
 async fn with_news(
     api: &Api,
     uid: &Name,
@@ -237,7 +238,8 @@ mod tests {
 
     type Marked = Rc<RefCell<Vec<Vec<(ChannelId, u64)>>>>;
 
-    /// A user with three command channels, of which each has `last` commands, and what is fetched.
+    /// A user with three command channels of `last` commands each, and a record of the positions
+    /// marked as fetched.
     fn fixture(last: u64, fetched_to: u64) -> (Fixture, Marked) {
         let marked = Marked::default();
         let kept = marked.clone();

@@ -20,11 +20,11 @@ use crate::{
     stream::{Detail, Streams},
 };
 
-/// The most messages of one page; also of a page without a limit, which then says that there is
-/// more.
+/// The maximum page size. It also applies to requests without a limit, which then report `more`.
 const LIMIT_MAX: usize = 10_000;
-/// A reply with this many bytes of payload may have been cut: by the store (see [`jindou_core::row::Read::Messages`]),
-/// or by another node, which sends at most 8 MiB and leaves out the message that would pass them.
+/// A reply with this many payload bytes may have been truncated by storage (see
+/// [`jindou_core::row::Read::Messages`]) or by a peer, which stops before the message that would
+/// exceed 8 MiB.
 const CUT_SUSPECT_SIZE: usize = 4 << 20;
 
 body! {
@@ -51,8 +51,8 @@ struct Window {
 }
 
 impl Window {
-    /// What a page is made of (the table of docs/http-api.md#history); `None`: nothing. `start` is
-    /// included, `end` is not.
+    /// The range of a page (see the table in docs/http-api.md#history), or `None` if empty. `start`
+    /// is inclusive and `end` exclusive.
     fn new(start: u64, end: u64, limit: usize, is_up: bool) -> Option<Self> {
         let window = match (start, end, is_up) {
             (0, 0, _) => Self { first: 1, last: u64::MAX, count_max: limit, from_start: false },
@@ -64,7 +64,7 @@ impl Window {
             },
             (_, _, false) => {
                 let size = u64::try_from(limit).unwrap_or(u64::MAX);
-                // The first seq of a full page, by one too high so that it can't be below 0.
+                // An exclusive lower bound, which avoids underflow.
                 let after_first = start.saturating_sub(size).max(end);
                 Self {
                     first: after_first.saturating_add(1),
@@ -87,7 +87,7 @@ struct PageJson {
     messages: [(); 0],
 }
 
-/// How many bytes of messages are written before others have their turn.
+/// Message bytes serialized between yields.
 const PART_SIZE: usize = 128 << 10;
 
 /// POST /channel/messagesync.
@@ -99,7 +99,7 @@ pub(crate) async fn sync(api: &Api, call: &Call) -> ApiResult {
     if is_blank(&body.login_uid) {
         return Err(Refusal::Rule("login_uid不能为空！"));
     }
-    // v2 takes a negative limit for a request of one message that nobody asked for.
+    // v2 returns one unrequested message for a negative limit.
     let Ok(limit) = usize::try_from(body.limit) else {
         return Err(Refusal::Rule("limit不能为负数！"));
     };
@@ -135,7 +135,7 @@ pub(crate) async fn sync(api: &Api, call: &Call) -> ApiResult {
     Ok(HttpResponse::json(StatusCode::OK, list.finish()))
 }
 
-/// Reads a window, and whether messages of it are missing because a reply has a bound in bytes.
+/// Reads a window, and reports whether the reply's size limit truncated it.
 async fn page(
     api: &Api,
     channel: ChannelId,
@@ -173,15 +173,16 @@ async fn messages(
     if let Reply::Messages(messages) = reply { Ok(messages) } else { Err(Refusal::by(&reply, "")) }
 }
 
-/// The last seq of a channel; 0 when it has none. Answers by `until_ms`, as [`Node::ask_by`].
+/// A channel's last seq, or 0 if it is empty. Completes by `deadline_ms`, like
+/// [`Node::request_until`].
 pub(crate) async fn last_seq(api: &Api, channel: ChannelId, until_ms: u64) -> Result<u64, Refusal> {
     let target = Target::Id(channel.id.clone());
     let reply = api.node.ask_by(until_ms, target, Request::LastSeq { channel }).await;
     if let Reply::LastSeq(seq) = reply { Ok(seq) } else { Err(Refusal::by(&reply, "")) }
 }
 
-/// The channel that query parameters name. A person's full id may stand for itself if
-/// `takes_stored` says so.
+/// The channel in the query. With `takes_stored`, a person channel may also be named by its stored
+/// ID.
 fn queried(api: &Api, call: &Call, takes_stored: bool) -> Result<ChannelId, Refusal> {
     let id = call.query.text("channel_id");
     if id.is_empty() {

@@ -1,5 +1,5 @@
-//! Single messages of a channel: /messages (docs/http-api.md#look-up), /message and
-//! /message/byclientmsgno. Other channels are not looked at, whatever the id.
+//! Message lookup within one channel: /messages (docs/http-api.md#look-up), /message and
+//! /message/byclientmsgno. Other channels are never searched, even by ID.
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,7 @@ use crate::{
     response::{ApiResult, RESPONSE_SIZE_MAX, Refusal, status, value},
 };
 
-/// How many messages one request may name.
+/// The maximum number of messages per request.
 const SOUGHT_MAX: usize = 10_000;
 
 pub(crate) const NO_CHANNEL: Refusal = Refusal::Rule("channel_id不能为空！");
@@ -56,8 +56,8 @@ struct FoundJson<'a> {
     messages: Vec<MessageJson<'a>>,
 }
 
-/// POST /messages: by seqs, then by ids, then by client numbers, each in the order of the request.
-/// What is not there is left out. A client number gives its newest message.
+/// POST /messages: looks up seqs, then IDs, then client message numbers, each in request order.
+/// Missing messages are omitted. A client message number matches its newest message.
 pub(crate) async fn messages(api: &Api, call: &Call) -> ApiResult {
     let body: MessagesBody = call.read().map_err(Refusal::bad_body)?;
     if is_blank(&body.channel_id) {
@@ -83,7 +83,7 @@ pub(crate) async fn messages(api: &Api, call: &Call) -> ApiResult {
     }))
 }
 
-/// POST /message: by id, or without one by client number.
+/// POST /message: looks up by ID, or else by client message number.
 pub(crate) async fn message(api: &Api, call: &Call) -> ApiResult {
     let body: MessageBody = call.read().map_err(Refusal::bad_body)?;
     if is_blank(&body.channel_id) {
@@ -106,7 +106,8 @@ pub(crate) async fn message(api: &Api, call: &Call) -> ApiResult {
     one(api, channel, sought).await
 }
 
-/// GET /message/byclientmsgno: the oldest message with the number. Persons by their stored id.
+/// GET /message/byclientmsgno: the oldest message with that number. Person channels are named by
+/// stored ID.
 pub(crate) async fn by_client_msg_no(api: &Api, call: &Call) -> ApiResult {
     let id = call.query.text("channel_id");
     if is_blank(id) {
@@ -120,7 +121,7 @@ pub(crate) async fn by_client_msg_no(api: &Api, call: &Call) -> ApiResult {
     if is_blank(number) {
         return Err(Refusal::Rule("client_msg_no不能为空"));
     }
-    // A person's stored id is two uids.
+    // A person channel's stored ID contains two uids.
     api.settings.check_channel(id, kind::GROUP)?;
     one(api, ChannelId::new(id, channel_kind), Sought::Oldest(number.into())).await
 }
@@ -130,8 +131,8 @@ async fn one(api: &Api, channel: ChannelId, sought: Sought) -> ApiResult {
     Ok(found.first().map_or_else(|| status(404), |message| value(&MessageJson::new(message))))
 }
 
-/// The messages that there are, in the order of the question. An answer has a bound in bytes: what
-/// it leaves out is asked for again.
+/// The messages that exist, in request order. Replies are limited in size, so the remainder is
+/// requested again.
 async fn find(
     api: &Api,
     channel: ChannelId,
@@ -165,7 +166,7 @@ mod tests {
     use super::*;
     use crate::testing::{Fixture, err, message};
 
-    /// A node with the messages 1 to 3 of any channel, which answers two questions at a time.
+    /// Every channel has messages 1 to 3, and each reply covers two lookups.
     fn fixture() -> Fixture {
         Fixture::answers(|_, request| {
             let Request::Find { channel, sought } = request else { panic!("{request:?}") };

@@ -1,4 +1,4 @@
-//! Messages: sending, reading again, finding, and where one is.
+//! Message routes: sending, history, lookup and command sync.
 
 pub(crate) mod command_sync;
 pub(crate) mod history;

@@ -12,7 +12,7 @@ use crate::{
     stream::json::{EventMeta, SyncHint},
 };
 
-/// A message as back ends see it.
+/// A message as returned to backends.
 #[derive(Serialize)]
 pub(crate) struct MessageJson<'a> {
     header: Header,
@@ -52,14 +52,14 @@ struct Header {
 }
 
 impl<'a> MessageJson<'a> {
-    /// The message as back ends see it, whoever asks.
+    /// The representation is the same for every reader.
     pub(crate) fn new(message: &'a Message) -> Self {
         let from_uid = if &*message.from == SYSTEM_UID { "" } else { &message.from };
         Self::shown(message, from_uid, channel_id(message, from_uid))
     }
 
-    /// The message as it was sent: to the base channel of a command, from the system by its name
-    /// (docs/http-api.md#msgoffline).
+    /// The message as it was sent: a command names its base channel, and the system account appears
+    /// as the sender (docs/http-api.md#msgoffline).
     pub(crate) fn as_sent(message: &'a Message) -> Self {
         let stored = &*message.channel.id;
         let base = stored.strip_suffix(COMMAND_SUFFIX).unwrap_or(stored);
@@ -102,7 +102,7 @@ impl<'a> MessageJson<'a> {
     }
 }
 
-/// About how many bytes a message has as JSON, at least.
+/// A low estimate of a message's JSON size.
 pub(crate) fn size(message: &Message) -> usize {
     let names: [&str; _] =
         [&message.client_msg_no, &message.from, &message.channel.id, &message.topic];
@@ -115,8 +115,8 @@ fn is_zero(number: &u8) -> bool {
     *number == 0
 }
 
-/// A person channel by the receiver: the last part of its stored id that isn't the sender. Every
-/// other channel by its stored id.
+/// For a person channel, the recipient: the last part of the stored ID that is not the sender.
+/// Otherwise the stored ID.
 fn channel_id<'a>(message: &'a Message, from_uid: &str) -> &'a str {
     let stored = &*message.channel.id;
     if message.channel.kind != kind::PERSON {

@@ -26,7 +26,7 @@ use crate::{
     stream,
 };
 
-/// How many messages of a batch are under way at once.
+/// The number of a batch's messages in flight at once.
 const BATCH_WINDOW: usize = 64;
 
 const NO_PAYLOAD: Refusal = Refusal::Rule("payload不能为空！");
@@ -81,17 +81,18 @@ struct SentJson {
     message_idstr: Option<Quoted>,
 }
 
-/// What v2 says of every send that it does not understand.
+/// v2's generic error for an invalid send.
 fn unclear(cause: &str) -> Refusal {
     Refusal::Vague { text: "无法处理发送消息请求！", cause: cause.to_owned() }
 }
 
-/// What the log says of a message to a person that names no sender.
+/// Logged for a person message without a sender.
 const NO_SENDER: &str = "a message to a person has no from_uid: who is away never sees it, because conversations \
     with the system account are not listed; name a sender, or set conversation.systemOn";
 
-/// POST /message/send: to a channel, or a command to a list of uids. Answers after the message is
-/// committed and applied. That a rule refused it is told to plugins only, as in v2: others get the id.
+/// POST /message/send: sends to a channel, or a command to a list of uids. Responds once the
+/// message is committed and applied. As in v2, only plugins learn that a channel rule rejected it;
+/// other callers get its ID.
 pub(crate) async fn send(api: &Api, call: &Call) -> ApiResult {
     let body: SendBody = call.read()?;
     if body.payload.is_empty() {
@@ -120,7 +121,7 @@ pub(crate) async fn send(api: &Api, call: &Call) -> ApiResult {
         if has_number { body.client_msg_no.as_str().into() } else { fresh_number(api) };
     let is_command = body.header.is_command();
     let channel = send_channel(from, &body.channel_id, body.channel_type, is_command);
-    // Receivers of a command see the channel as the back end named it.
+    // Recipients of a command see the channel ID that the backend used.
     let shown = channel.command_base().map(|_| Name::from(body.channel_id.as_str()));
     let from = Name::from(from);
     let is_unseen = body.channel_type == kind::PERSON && &*from == SYSTEM_UID && !is_command;
@@ -143,7 +144,7 @@ pub(crate) async fn send(api: &Api, call: &Call) -> ApiResult {
     let _permit = api.admit(call, &send.channel, queued_size(&send)).await?;
     if is_stream {
         check_size("client_msg_no", &client_msg_no, CLIENT_NO_SIZE_MAX)?;
-        // Whoever appends to it need not say whose it is.
+        // The claim lets later events omit the sender.
         stream::claim(api, &client_msg_no, &send.channel, &send.from, true).await?;
     }
     let sent = is_stream.then(|| (send.channel.clone(), send.payload.clone()));
@@ -158,8 +159,8 @@ pub(crate) async fn send(api: &Api, call: &Call) -> ApiResult {
     Ok(ok_data(SentJson { client_msg_no, message_id, message_idstr }))
 }
 
-/// The message of a stream is known by its number alone (G4). Who sends other words under the number hears that they
-/// are not stored.
+/// Stream messages are deduplicated by client message number alone (G4). Reports an error if the
+/// number was reused with a different payload, which is not stored.
 async fn check_words(
     api: &Api,
     (channel, payload): (ChannelId, Bytes),
@@ -208,17 +209,17 @@ async fn send_to_list(api: &Api, call: &Call, body: &SendBody, from: &str) -> Ap
     Ok(ok())
 }
 
-/// A client number that the back end left out: 32 hexadecimal digits and a 0.
+/// The default client message number: 32 random hex digits and a 0.
 fn fresh_number(api: &Api) -> Name {
     format!("{:032x}0", api.node.random()).into()
 }
 
-/// Refuses what no frame could carry to its receivers.
+/// Rejects a message that would not fit in a RECV frame.
 fn check_sizes(api: &Api, send: &ApiSend) -> Result<(), Refusal> {
     check_size("client_msg_no", &send.client_msg_no, STRING_SIZE_MAX)?;
     let head = RecvHead {
         from_uid: &send.from,
-        // No receiver sees a longer one.
+        // No recipient sees a longer channel ID.
         channel_id: &send.channel.id,
         client_msg_no: &send.client_msg_no,
         ..RecvHead::default()
@@ -235,8 +236,8 @@ fn queued_size(send: &ApiSend) -> usize {
     send.payload.len() + names.map(|name| 32 + name.len()).sum::<usize>()
 }
 
-/// Sends; the message's id, of a refused one too, its seq, if it is stored, and what the rules say. An error when the node
-/// could not do it.
+/// Submits a send and returns its ID (even if rejected), its seq if stored, and its reason code.
+/// Fails if the node could not process it.
 async fn ask(api: &Api, send: ApiSend) -> Result<(i64, u64, Code), Refusal> {
     let target = Target::Id(send.channel.id.clone());
     let who = send.from.clone();
@@ -272,7 +273,7 @@ struct BatchJson<'a> {
     reason: Vec<String>,
 }
 
-/// POST /message/sendbatch: one person message per uid. Blank uids are left out. The call as a whole is rejected
+/// POST /message/sendbatch: one person message per non-blank uid. The whole request is rejected
 /// only if flow control rejected every message.
 pub(crate) async fn send_batch(api: &Api, call: &Call) -> ApiResult {
     let body: &SendBatchBody = &call.read()?;

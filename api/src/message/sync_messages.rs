@@ -1,5 +1,5 @@
 //! POST /conversation/syncMessages (docs/http-api.md#messages-of-many-channels): messages of many
-//! channels from a seq on.
+//! channels, each from a given seq.
 
 use std::collections::BTreeMap;
 
@@ -23,11 +23,11 @@ use crate::{
     response::{ApiResult, RESPONSE_SIZE_MAX, Refusal, value},
 };
 
-/// How many channels are read at once; each may bring 16 MiB.
+/// The number of channels read concurrently. Each may return 16 MiB.
 const WINDOW: usize = 8;
 
 body! {
-    /// A channel by its stored id, and the first seq that is wanted.
+    /// A stored channel ID and the first seq to return.
     FromBody { channel_id: String, channel_type: u8, last_msg_seq: u64, }
 }
 
@@ -66,7 +66,7 @@ pub(crate) async fn sync_messages(api: &Api, call: &Call) -> ApiResult {
     };
     let is_newest = body.order_by_last == 1;
     let channel_of = |from: &FromBody| ChannelId::new(from.channel_id.as_str(), from.channel_type);
-    // A channel that is named twice is asked for once, from its lowest seq.
+    // Fetch duplicate channels once, from their lowest seq.
     let mut once: BTreeMap<ChannelId, u64> = BTreeMap::new();
     for from in &body.channels {
         let seq = once.entry(channel_of(from)).or_insert(from.last_msg_seq);
@@ -117,7 +117,7 @@ pub(crate) async fn sync_messages(api: &Api, call: &Call) -> ApiResult {
     Ok(value(&items))
 }
 
-/// The oldest messages of each channel from its seq on, until they are too many bytes.
+/// The oldest messages of each channel from its seq, up to the response size limit.
 async fn oldest_of(
     api: &Api,
     channels: &BTreeMap<ChannelId, u64>,

@@ -1,5 +1,5 @@
-//! Messages as JSON, kept for whoever asks next: most of what is read are the same newest messages
-//! of busy channels, and they look the same to everybody.
+//! A cache of serialized messages. Most reads fetch the same recent messages of busy channels, and
+//! their JSON is identical for all readers.
 
 use std::{cell::RefCell, rc::Rc, sync::Arc};
 
@@ -10,12 +10,12 @@ use crate::{
     message::object::{self, MessageJson},
 };
 
-/// Bytes that a shard keeps, about.
+/// The approximate capacity per shard, in bytes.
 const SIZE_MAX: usize = 8 << 20;
-/// Larger payloads are written each time: that costs little more than a copy.
+/// Larger payloads are not cached: serializing them costs little more than a copy.
 const PAYLOAD_SIZE_MAX: usize = 4 << 10;
 
-/// The texts of one shard, by message id.
+/// One shard's cache, keyed by message ID.
 #[derive(Debug, Default)]
 pub(crate) struct MessageTexts(RefCell<Kept>);
 
@@ -26,14 +26,14 @@ struct Kept {
 }
 
 impl MessageTexts {
-    /// What [`MessageJson::new`] makes of a message; `None` if it isn't worth keeping.
+    /// The serialized [`MessageJson::new`] of a message, or `None` if it is too large to cache.
     pub(crate) fn of(&self, message: &SharedMessage) -> Option<Rc<str>> {
         if message.payload.len() > PAYLOAD_SIZE_MAX {
             return None;
         }
         let mut kept = self.0.borrow_mut();
         if let Some((known, text)) = kept.texts.get(&message.id)
-            // From other nodes they come anew each time.
+            // Messages from peers are new allocations each time.
             && (Arc::ptr_eq(known, message) || known == message)
         {
             return Some(text.clone());

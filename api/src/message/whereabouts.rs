@@ -1,5 +1,5 @@
-//! GET /manager/message: where a message is (docs/http-api.md#where-a-message-is). Told from what is stored
-//! and who is connected now.
+//! GET /manager/message: a message's delivery status (docs/http-api.md#where-a-message-is), derived
+//! from stored state and current connections.
 
 use futures::future::join_all;
 use jindou_core::{
@@ -16,11 +16,11 @@ use crate::{
     response::{ApiResult, Refusal, value},
 };
 
-/// Messages that are told of; there are several with one client number.
+/// The maximum number of messages reported. Several may share a client message number.
 const FOUND_MAX: usize = 5;
-/// Recipients of each that are told of.
+/// The maximum number of recipients reported per message.
 const READERS_MAX: usize = 100;
-/// Recipients that are asked for at once.
+/// The number of recipients queried concurrently.
 const ASKED_MAX: usize = 16;
 
 #[derive(Serialize)]
@@ -31,34 +31,34 @@ struct FoundJson {
     channel_type: u8,
     message_seq: u64,
     from_uid: Name,
-    /// In ms; messages are stored with their second.
+    /// In ms, with one-second resolution.
     timestamp: i64,
     slot: u16,
     leader_id: Option<String>,
     recipients: usize,
     readers: Vec<ReaderJson>,
-    /// `None`: it can't be told.
+    /// `None` if unknown.
     webhook: Option<WebhookState>,
 }
 
-/// Whether the receiver of webhooks knows of a message.
+/// The delivery state of a message's webhook event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum WebhookState {
-    /// There is no receiver that wants to.
+    /// No receiver subscribes to message events.
     None,
-    /// It has yet to take it.
+    /// Not delivered yet.
     Waiting,
-    /// It has taken it, or it was given up.
+    /// Delivered or dropped.
     Told,
 }
 
 #[derive(Serialize)]
 struct ReaderJson {
     uid: Name,
-    /// `None`: it can't be told, or never will be: a command.
+    /// `None` if unknown, and always for command messages.
     read: Option<bool>,
-    /// Now. `None`: its slot does not answer.
+    /// `None` if the user's Raft group does not respond.
     online: Option<bool>,
 }
 
@@ -83,7 +83,7 @@ async fn has_read(api: &Api, until_ms: u64, uid: &Name, message: &Message) -> Op
     Some(own.is_some_and(|(_, conversation)| conversation.read_position() >= message.seq))
 }
 
-/// Looks for a message among those that wait for the receiver.
+/// Searches the pending webhook events for a message.
 async fn webhook(api: &Api, until_ms: u64, message: &Message) -> Option<WebhookState> {
     if !api.settings.tells_messages {
         return Some(WebhookState::None);

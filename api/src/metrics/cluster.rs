@@ -1,4 +1,4 @@
-//! The cluster in /metrics: the links to each other node, the groups of this one.
+//! Cluster metrics: peer links and local Raft groups.
 
 use prometheus::Opts;
 
@@ -10,7 +10,7 @@ use crate::figures::{ClusterFigures, GroupFigures, PeerFigures};
 
 type OfPeer = fn(&PeerFigures) -> u64;
 
-/// One series per other node.
+/// One series per peer.
 const PEERS: &[(&str, Kind, OfPeer, &str)] = &[
     ("jindou_peer_up", Gauge, |p| p.is_up.into(), "1: all connections to the node are up."),
     ("jindou_peer_refused", Gauge, |p| p.refusal.is_some().into(), "1: one refuses the other."),

@@ -1,4 +1,4 @@
-//! What hooks have made of the messages of clients.
+//! Moderation hook metrics.
 
 use jindou_core::request::{HookVars, Vars};
 use prometheus::Opts;

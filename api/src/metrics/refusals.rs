@@ -1,4 +1,4 @@
-//! Who was refused, and why: by the door, and by the name of what the client or caller was told.
+//! Rejection counters, by entry point and reason.
 
 use jindou_core::{
     code::Code,
@@ -10,11 +10,11 @@ use prometheus::Opts;
 use super::{Kind::Counter, Page};
 use crate::manager::Attempts;
 
-/// What a CONNECT is refused with.
+/// Reason codes that reject a CONNECT.
 const CONNECTS: &[Code] =
     &[Code::AuthFail, Code::Ban, Code::ClientKeyIsEmpty, Code::RateLimit, Code::SystemError];
 
-/// What a SEND is refused with.
+/// Reason codes that reject a SEND.
 const SENDS: &[Code] = &[
     Code::SubscriberNotExist,
     Code::InBlacklist,

@@ -34,8 +34,8 @@ fn names_of_v2_have_sums_and_its_labels() {
     ] {
         assert!(page.lines().any(|found| found == line), "{line}\n{page}");
     }
-    // The type stands right above the value, and no series has a label `id` of its own: the
-    // scrape configuration adds it.
+    // The TYPE line directly precedes the value. No series has an `id` label, because the scrape
+    // configuration adds it.
     assert!(page.contains("# TYPE app_conn_count_total gauge\napp_conn_count_total{"));
     assert!(!page.contains("{id=\"") && !page.contains(",id=\""));
 }
@@ -142,7 +142,7 @@ fn the_cluster_has_a_series_per_node_and_one_per_figure_of_the_groups() {
     ] {
         assert!(page.lines().any(|found| found == line), "{line}\n{page}");
     }
-    // What is not known has no value.
+    // Unknown values are omitted.
     assert!(!page.contains(r#"round_trip_seconds{node="3"}"#));
     assert!(!page.contains(r#"lag_entries{node="3"}"#));
 }

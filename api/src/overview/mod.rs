@@ -1,5 +1,5 @@
-//! GET /manager/overview: what an operator wants to know first (docs/http-api.md#overview). Each node says
-//! how it is; whoever is asked puts it together.
+//! GET /manager/overview: the cluster summary (docs/http-api.md#overview). The serving node
+//! aggregates every node's status report.
 
 mod silent;
 mod status;
@@ -20,7 +20,7 @@ use crate::{
     samples::{BEHIND_ENTRIES, Number},
 };
 
-/// Rows of the lists.
+/// Maximum list lengths.
 const FAILURES_MAX: usize = 20;
 const HOT_MAX: usize = 10;
 const THROTTLED_MAX: usize = 10;
@@ -35,7 +35,7 @@ struct OverviewJson<'a> {
     failures: Vec<WarningJson>,
     hot: Vec<Hot>,
     throttled: Vec<&'a Throttled>,
-    /// What operators did last; empty when group 0 does not answer.
+    /// Recent admin actions; empty if the metadata group is unavailable.
     changes: Vec<EntryJson>,
     errors: Vec<NodeError>,
 }
@@ -48,14 +48,14 @@ struct SlotsJson {
     moving: u64,
 }
 
-/// A node; of one that does not tell only what others know.
+/// A node. Without its own report, only its peers' observations are included.
 #[derive(Default, Serialize)]
 struct NodeJson {
     id: String,
     addr: String,
-    /// Whether it has told, or is reached by another one.
+    /// Whether it reported or a peer can reach it.
     online: bool,
-    /// Unix ms since which it runs, or is away.
+    /// When it started or went offline, in Unix ms.
     since: Option<i64>,
     lag_entries: u64,
     lag_since: Option<i64>,
@@ -95,7 +95,7 @@ struct WarningJson {
     count: u64,
 }
 
-/// What all nodes say, by node.
+/// Status reports by node ID.
 type Statuses = BTreeMap<u64, Status>;
 
 /// GET /manager/overview.
@@ -127,7 +127,7 @@ pub(crate) async fn overview(api: &Api) -> ApiResult {
     }))
 }
 
-/// Every node that is known to anybody.
+/// Every node that appears in any report.
 fn nodes(all: &Statuses, leaders: &[&Status], slots: &SlotsJson) -> Vec<NodeJson> {
     let mut nodes: BTreeMap<u64, NodeJson> = BTreeMap::new();
     for peer in all.values().flat_map(|status| &status.peers) {
@@ -157,7 +157,8 @@ fn nodes(all: &Statuses, leaders: &[&Status], slots: &SlotsJson) -> Vec<NodeJson
     nodes.into_values().collect()
 }
 
-/// Since when a node is away, in Unix ms: whoever lost it last knows. One that began later has only waited for it.
+/// When a node went offline, in Unix ms: the latest link loss. Peers that never reached it are only
+/// a fallback.
 fn away_since(all: &Statuses, id: u64) -> Option<i64> {
     let seen = || all.values().flat_map(|status| &status.peers).filter(|peer| peer.id == id);
     let lost = seen().filter(|peer| peer.was_up).filter_map(|peer| peer.away_since).max();
@@ -182,7 +183,8 @@ impl OwnJson {
     }
 }
 
-/// Whether a node may be stopped. `others_lag`: another one would have to do without it, and is behind.
+/// Whether a node can be stopped safely. `others_lag` means that one of the remaining nodes is
+/// lagging.
 fn stop(id: u64, leaders: &[&Status], slots: &SlotsJson, others_lag: bool) -> StopJson {
     let is_in = |list: fn(&Status) -> &Vec<u64>| leaders.iter().any(|s| list(s).contains(&id));
     let checks = [
@@ -196,7 +198,7 @@ fn stop(id: u64, leaders: &[&Status], slots: &SlotsJson, others_lag: bool) -> St
     StopJson { safe: reasons.is_empty(), reasons }
 }
 
-/// The newest kinds of warnings and errors.
+/// Recent distinct warnings and errors.
 fn failures(all: &Statuses) -> Vec<WarningJson> {
     let of_node = |(id, status): (&u64, &Status)| {
         let node_id = id.to_string();

@@ -1,5 +1,5 @@
-//! What the cluster knows of the slots that silent nodes lead: those that are reached and do not tell how they are,
-//! such as nodes of an older release during an upgrade.
+//! Infers slot status for nodes that are reachable but send no status report, such as older
+//! releases during an upgrade.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,8 @@ use jindou_core::id::NodeId;
 use super::{Status, Statuses};
 use crate::{api::Api, cluster::ClusterView};
 
-/// What silent nodes would say of their slots, together; `None`: there are none, or nothing is known.
+/// The combined status of those nodes' slots; `None` if there are none or no cluster view is
+/// available.
 pub(super) async fn status(api: &Api, told: &Statuses) -> Option<Status> {
     let reached = told.values().flat_map(|status| &status.peers).filter(|peer| peer.is_up);
     let silent: BTreeSet<NodeId> =
@@ -47,7 +48,7 @@ mod tests {
     use super::*;
     use crate::cluster::tests::three;
 
-    /// What node 1003 would say, which leads one of three slots.
+    /// The inferred status of node 1003, which leads one of three slots.
     fn told_for(view: &ClusterView) -> Status {
         of_slots(view, &[NodeId(1003)].into())
     }

@@ -1,4 +1,4 @@
-//! What a node says of itself on the first page of the manager.
+//! A node's status report for the manager overview.
 
 use futures::future::{join, join_all};
 use jindou_core::{
@@ -14,19 +14,19 @@ use crate::{api::Api, node::Warning, samples::Number};
 #[serde(default)]
 pub(crate) struct Status {
     pub(super) version: String,
-    /// Unix ms of its start.
+    /// The start time in Unix ms.
     pub(super) since: i64,
-    /// Where others reach it.
+    /// The peer address.
     pub(super) addr: String,
-    /// Slots that it leads; those of them with fewer live voters than wanted, or with members that change.
+    /// Slots that it leads, and how many of those are under-replicated or changing membership.
     pub(super) led: u64,
     pub(super) short: u64,
     pub(super) moving: u64,
     /// Slots that it holds.
     pub(super) held: u64,
-    /// Nodes without which a group that it leads has no majority.
+    /// Nodes without which a group that it leads loses quorum.
     pub(super) needed: Vec<u64>,
-    /// Nodes that are the only ones with a group.
+    /// Nodes that are the only voter of a group.
     pub(super) alone: Vec<u64>,
     pub(super) peers: Vec<Peer>,
     pub(super) connections: Option<Number>,
@@ -48,15 +48,15 @@ pub(crate) struct Status {
 pub(super) struct Peer {
     pub(super) id: u64,
     pub(super) addr: String,
-    /// Entries that it lacks of the slots led here.
+    /// Its lag in entries, for groups led by this node.
     pub(super) lag: u64,
-    /// Unix ms since which it has been behind.
+    /// When it began lagging, in Unix ms.
     pub(super) lag_since: Option<i64>,
-    /// Whether it is reached now.
+    /// Whether it is reachable.
     pub(super) is_up: bool,
-    /// Whether it has been reached since this node began.
+    /// Whether it has been reachable since this node started.
     pub(super) was_up: bool,
-    /// Unix ms since which a link to it has been down.
+    /// When a link to it went down, in Unix ms.
     pub(super) away_since: Option<i64>,
 }
 
@@ -66,9 +66,9 @@ pub(super) struct Peer {
 pub(super) struct Disk {
     size: u64,
     free: u64,
-    /// By this node.
+    /// Used by this node.
     used: u64,
-    /// When it is full if this goes on.
+    /// The estimated time until full at the current rate.
     full_in_s: Option<i64>,
 }
 
@@ -95,7 +95,7 @@ pub(super) struct Throttled {
 const COUNTED_S: f64 = 10.0;
 
 impl Api {
-    /// What this node says of itself.
+    /// Builds this node's status report.
     pub(crate) async fn own_status(&self) -> Result<Status, String> {
         let figures = self.node.figures().await?;
         let (hot, throttled) = join(self.own_hot(), self.own_throttled()).await;

@@ -21,7 +21,8 @@ use crate::{
     testing::Fixture,
 };
 
-/// Node 1001 leads 40 slots, one of them with a voter away, and node 1002 the others; 1003 does not answer.
+/// Node 1001 leads 40 slots, one with an offline voter. Node 1002 leads the rest, and 1003 does not
+/// respond.
 fn fixture(configure: impl FnOnce(&mut Status)) -> Fixture {
     let mut other = Status { led: 24, held: 64, addr: "h2:1".to_owned(), ..Status::default() };
     other.failures =

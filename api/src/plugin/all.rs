@@ -18,7 +18,7 @@ use crate::{
 struct AllJson {
     data: Vec<PluginJson>,
     errors: Vec<NodeError>,
-    /// The largest plugin that this node takes, in bytes; 0: none.
+    /// The upload size limit in bytes; 0 if uploads are disabled.
     upload_size_max: u64,
 }
 

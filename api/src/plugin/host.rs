@@ -1,5 +1,5 @@
-//! Plugins that run beside a node (docs/plugins.md): what they are, what they write, how they are set, and calls of
-//! them. Any node tells of those of another one.
+//! Listing, logs, configuration and HTTP forwarding for a node's plugins (docs/plugins.md). Any
+//! node can relay these requests to another.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -22,21 +22,21 @@ use crate::{
     time::rfc3339,
 };
 
-/// What is wanted of the plugins of a node.
+/// A request to a node's plugin host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PluginAsk {
-    /// What they are.
+    /// Lists the plugins.
     List,
-    /// The last lines that one has written.
+    /// Returns a plugin's latest log lines.
     Lines { no: String, count: usize },
-    /// Sets one: names that are left out stay, null takes away.
+    /// Merges configuration: omitted keys are unchanged, and null removes a key.
     Configure { no: String, config: Map<String, Value> },
-    /// Ends one and removes its file.
+    /// Stops a plugin and removes its file.
     Uninstall { no: String },
-    /// Ends one, which is started again at once.
+    /// Restarts a plugin.
     Restart { no: String },
-    /// Has one answer an HTTP request that another node's plugin passes on.
+    /// Delivers an HTTP request forwarded by another node's plugin.
     Call {
         no: String,
         method: String,
@@ -48,18 +48,18 @@ pub enum PluginAsk {
     },
 }
 
-/// The answer.
+/// The reply to a [`PluginRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PluginReply {
     List(Vec<PluginInfo>),
     Lines(Vec<PluginLine>),
     Done,
-    /// Nobody has this number.
+    /// No plugin has this ID.
     Unknown,
-    /// It does not run.
+    /// The plugin is not running.
     Away,
-    /// To a call.
+    /// The plugin's HTTP response.
     Answer {
         status: u16,
         headers: Vec<(String, String)>,
@@ -82,18 +82,18 @@ pub struct PluginInfo {
     /// Unix ms.
     pub created_ms: i64,
     pub updated_ms: i64,
-    /// It is connected.
+    /// Whether it is connected.
     pub is_there: bool,
-    /// How often it was started again.
+    /// The number of restarts.
     pub restarts: u64,
-    /// Why it was last, or why it cannot be started.
+    /// The reason for the last restart or start failure.
     pub last_error: String,
-    /// Unix ms of its last start; 0: it does not run.
+    /// The last start in Unix ms; 0 if not running.
     #[serde(default)]
     pub started_ms: i64,
 }
 
-/// Something that can be set of a plugin.
+/// A configuration field of a plugin.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PluginField {
     pub name: String,
@@ -102,11 +102,11 @@ pub struct PluginField {
     pub label: String,
 }
 
-/// A line that a plugin has written.
+/// A plugin log line.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PluginLine {
     pub sequence: u64,
-    /// `stdout`, `stderr`, or `server` for what the node says of it.
+    /// `stdout`, `stderr`, or `server` for the node's own messages.
     pub stream: String,
     pub unix_ms: i64,
     pub text: String,
@@ -116,37 +116,36 @@ pub struct PluginLine {
 #[derive(Clone, Debug)]
 pub struct PluginCall {
     pub method: Method,
-    /// Behind the plugin's number, with its slash.
+    /// The path after the plugin ID, with its leading slash.
     pub path: String,
     pub headers: HeaderMap,
     /// The first value of each key.
     pub query: BTreeMap<String, String>,
     pub body: Bytes,
-    /// How long the plugin has.
     pub patience: Duration,
 }
 
-/// Why a plugin has not answered a call.
+/// A failed HTTP request to a plugin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PluginFault {
-    /// Nobody has this number.
+    /// No plugin has this ID.
     Unknown,
-    /// It does not run.
+    /// The plugin is not running.
     Away,
     Failed(String),
 }
 
-/// What a plugin answers.
+/// A plugin's HTTP status, headers and body.
 pub type PluginAnswer = Result<(StatusCode, Vec<(String, String)>, Bytes), PluginFault>;
 
-/// v2's time for a call.
+/// The same timeout as in v2.
 const CALL_MAX: Duration = Duration::from_secs(5);
-/// Lines that are shown if nobody says how many.
+/// The default number of log lines.
 const LINES_DEFAULT: usize = 100;
 
 const NOT_FOUND: Refusal = Refusal::Rule("plugin not found");
 
-/// As v2 shows a plugin, with restarts and the last error.
+/// v2's plugin object, extended with restarts and the last error.
 #[derive(Serialize)]
 pub(super) struct PluginJson {
     node_id: u64,
@@ -210,12 +209,12 @@ pub(super) fn is_ai(plugin: &PluginInfo) -> bool {
     plugin.methods.iter().any(|method| method == "Receive")
 }
 
-/// Asks the plugins of a node; 0 is this one.
+/// Sends a request to a node's plugin host. 0 means this node.
 async fn ask(api: &Api, node_id: u64, ask: PluginAsk) -> Result<PluginReply, Refusal> {
     if is_here(api, node_id) {
         return api.node.plugins(ask).await.map_err(Refusal::Told);
     }
-    // Nothing in a report has no form in JSON.
+    // Serializing a query cannot fail.
     let asked = serde_json::to_string(&Report::Plugins(ask)).unwrap_or_default();
     match api.node.reports(Some(NodeId(node_id)), asked).await.pop() {
         None => Err(Refusal::Rule("node not found")),
@@ -316,7 +315,7 @@ async fn end(api: &Api, call: &Call, how: fn(String) -> PluginAsk) -> ApiResult 
     finish(ask(api, node_id, how(plugin_no)).await?)
 }
 
-/// What a change of a plugin would do, if only that is wanted.
+/// The response if the request is a dry run. Checks that the plugin exists.
 async fn plan(api: &Api, call: &Call, node: u64, no: &str) -> Option<ApiResult> {
     let answer = plan_act(call)?;
     Some(match ask(api, node, PluginAsk::List).await {
@@ -338,7 +337,7 @@ fn finish(reply: PluginReply) -> ApiResult {
     }
 }
 
-/// Any method on /plugins/:plugin/…: the plugin answers, if it is there. The status in the body of a refusal is v2's.
+/// Forwards any method on /plugins/:plugin/… to the plugin. The status in error bodies matches v2.
 pub(crate) async fn forward(api: &Api, call: &Call) -> HttpResponse {
     #[derive(Serialize)]
     struct Body {
@@ -373,7 +372,7 @@ pub(crate) async fn forward(api: &Api, call: &Call) -> HttpResponse {
     }
 }
 
-/// What another node wants of this one's plugins.
+/// Handles a peer's request for this node's plugins.
 pub(crate) async fn answer(api: &Api, ask: PluginAsk) -> Result<PluginReply, String> {
     let PluginAsk::Call { no, method, path, headers, query, body } = ask else {
         return api.node.plugins(ask).await;
@@ -401,7 +400,7 @@ pub(crate) async fn answer(api: &Api, ask: PluginAsk) -> Result<PluginReply, Str
 }
 
 impl Api {
-    /// Has a plugin of any node answer an HTTP request; 0 is this one.
+    /// Forwards an HTTP request to a plugin on any node. 0 means this node.
     pub async fn call_plugin_of(&self, node: NodeId, no: String, call: PluginCall) -> PluginAnswer {
         if is_here(self, node.0) {
             return self.node.call_plugin(no, call).await;

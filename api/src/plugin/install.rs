@@ -1,6 +1,5 @@
-//! Installing a plugin on all nodes (docs/plugins.md#installing). The file that a request brings is written to disk
-//! while it comes, gets its name here, and goes from here to every other node in pieces. Each node judges for itself
-//! whether it takes it.
+//! Cluster-wide plugin installation (docs/plugins.md#installing). The upload is streamed to disk,
+//! renamed into place, and sent to every peer in chunks. Each node decides whether to accept it.
 
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream};
 use jindou_core::id::NodeId;
@@ -14,17 +13,17 @@ use crate::{
     settings::PluginUploads,
 };
 
-/// The largest plugin that is taken, in bytes.
+/// The maximum plugin size in bytes.
 pub const PLUGIN_SIZE_MAX: u64 = 256 << 20;
-/// So much of it goes to another node at once: shards take these messages, too, and others wait meanwhile.
+/// Chunks are small because shards process them, which delays other work.
 pub const PLUGIN_PIECE_SIZE: usize = 64 << 10;
-/// What is said of a larger one.
+/// The error for an oversized plugin.
 pub const PLUGIN_TOO_LARGE: &str = "a plugin may have 256 MiB at most";
-/// The longest name of a file: those of most file systems end there.
+/// The maximum file name length, within the limit of most file systems.
 const NAME_SIZE_MAX: usize = 200;
-/// Pieces that are under way to a node.
+/// Chunks in flight per peer.
 const PIECES_MAX: usize = 4;
-/// How often a node is told something until it answers.
+/// Attempts per step if a peer does not respond.
 const TRIES: usize = 10;
 
 const BAD_NAME: &str =
@@ -33,25 +32,25 @@ const OFF: &str = "plugins are not uploaded here: plugin.uploadOn is false";
 const OF_NODES_OFF: &str =
     "it takes no plugins from other nodes: neither cluster.secret nor cluster.tls is set";
 
-/// A file that has come whole.
+/// A completely received file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upload {
-    /// What it goes by until it is installed.
+    /// Identifies the file until it is installed.
     pub id: u64,
     pub size: u64,
     /// Its digest, in hexadecimal.
     pub sha256: String,
 }
 
-/// What a node does with a file that is to be installed.
+/// One step of installing a plugin on a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InstallStep {
-    /// Writes a piece, which is base64, to a place in it. The first one begins the file. Repeated, it does no harm.
+    /// Writes a base64 chunk at an offset. The first chunk creates the file. Idempotent.
     Put { id: u64, file: String, offset: u64, content: String },
-    /// Gives the file its name: it is whole. Repeated, too.
+    /// Renames the complete file into place. Idempotent.
     Place { id: u64, size: u64 },
-    /// Forgets it; one without its name is removed.
+    /// Releases the upload, deleting the file unless it was placed.
     End { id: u64 },
 }
 
@@ -60,12 +59,12 @@ struct InstalledJson<'a> {
     file: &'a str,
     size: u64,
     sha256: &'a str,
-    /// Who has it now.
+    /// The nodes that installed it.
     nodes: Vec<u64>,
     errors: Vec<NodeError>,
 }
 
-/// Whether a file of this name can be a plugin. It is a name, and leads nowhere else.
+/// Whether this is a valid plugin file name, which rules out path traversal.
 #[must_use]
 pub fn is_plugin_name(file: &str) -> bool {
     let is_plain = |c: u8| c.is_ascii_alphanumeric() || b".-_".contains(&c);
@@ -75,7 +74,7 @@ pub fn is_plugin_name(file: &str) -> bool {
         && file.bytes().all(is_plain)
 }
 
-/// What is refused before any of the file is read.
+/// Validates an upload before its body is read.
 pub(crate) fn check(api: &Api, call: &Call) -> Result<(), Refusal> {
     if api.settings.plugin_uploads == PluginUploads::Off {
         return Err(Refusal::Rule(OFF));
@@ -89,7 +88,7 @@ pub(crate) fn check(api: &Api, call: &Call) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// POST /plugin/install, when the file is there.
+/// POST /plugin/install, after the upload is received.
 pub(crate) async fn install(api: &Api, call: &Call) -> ApiResult {
     check(api, call)?;
     if let Some(answer) = plan_act(call) {
@@ -100,7 +99,7 @@ pub(crate) async fn install(api: &Api, call: &Call) -> ApiResult {
     let file = call.query.text("file");
     let id = upload.id;
     let installed = install_everywhere(api, file, &upload).await;
-    // A file without its name is of no use to anybody.
+    // Remove the temporary file if it was not placed.
     let _ = api.node.install(InstallStep::End { id }).await;
     installed
 }
@@ -124,7 +123,7 @@ async fn install_everywhere(api: &Api, file: &str, upload: &Upload) -> ApiResult
     Ok(value(&InstalledJson { file, size: *size, sha256, nodes, errors }))
 }
 
-/// Brings the file to another node, and has it take its name there.
+/// Sends the file to a peer and installs it there.
 async fn bring(api: &Api, node: NodeId, file: &str, upload: &Upload) -> Result<(), String> {
     let (id, size) = (upload.id, upload.size);
     let put = |offset| async move {
@@ -132,24 +131,24 @@ async fn bring(api: &Api, node: NodeId, file: &str, upload: &Upload) -> Result<(
         tell(api, node, InstallStep::Put { id, file: file.to_owned(), offset, content }).await
     };
     let brought = async {
-        // By the first one the node judges whether it takes the file.
+        // The peer accepts or rejects the file on the first chunk.
         put(0).await?;
         let rest = (0..size).step_by(PLUGIN_PIECE_SIZE).skip(1).map(put);
         stream::iter(rest).buffer_unordered(PIECES_MAX).try_collect::<()>().await?;
         tell(api, node, InstallStep::Place { id, size }).await
     };
     let brought = brought.await;
-    // The node is free for another one, at once or when nothing has come for a while.
+    // Frees the peer for another upload. If this is lost, an idle timeout does.
     api.node.reports(Some(node), as_report(InstallStep::End { id })).await;
     brought
 }
 
 fn as_report(step: InstallStep) -> String {
-    // Nothing in a report has no form in JSON.
+    // Serializing a query cannot fail.
     serde_json::to_string(&Report::Install(step)).unwrap_or_default()
 }
 
-/// Has another node take a step. Every step may be repeated, so one that is not answered is.
+/// Runs a step on a peer. Steps are idempotent, so it retries if there is no response.
 async fn tell(api: &Api, node: NodeId, step: InstallStep) -> Result<(), String> {
     let asked = as_report(step);
     let mut why = String::new();
@@ -166,7 +165,7 @@ async fn tell(api: &Api, node: NodeId, step: InstallStep) -> Result<(), String> 
     Err(why)
 }
 
-/// What another node wants of this one: it believes those alone who have proven that they belong to the cluster.
+/// Handles a peer's install step. Only authenticated peers are trusted.
 pub(crate) async fn answer(api: &Api, step: InstallStep) -> Result<(), String> {
     match api.settings.plugin_uploads {
         PluginUploads::Off => Err(OFF.to_owned()),
@@ -190,7 +189,7 @@ mod tests {
         for (uploads, why) in [
             (PluginUploads::Off, OFF),
             (PluginUploads::OfManagers, OF_NODES_OFF),
-            // It is asked, and here it has no disk.
+            // The step reaches the mock node, which has no disk.
             (PluginUploads::OfNodesToo, "this node can't install plugins"),
         ] {
             let fixture = Fixture::configured(

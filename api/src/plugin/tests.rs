@@ -15,7 +15,7 @@ use crate::{
 
 type Keys = Rc<RefCell<BTreeMap<String, Bytes>>>;
 
-/// A node that keeps the cluster's keys.
+/// A node that stores metadata keys.
 fn keeping(keys: &Keys) -> Fixture {
     let keys = keys.clone();
     let answer = move |to: &Target, request: &Request| {
@@ -43,7 +43,7 @@ fn keeping(keys: &Keys) -> Fixture {
     Fixture::configured(answer, |_, settings| settings.login.users = vec![admin()])
 }
 
-/// A POST of a manager user who may do everything: binding asks for that.
+/// Posts as an administrator, because binding requires a login.
 fn post(fixture: &Fixture, path: &str, body: &str) -> (u16, String) {
     let mut headers = HeaderMap::new();
     headers.insert("authorization", admin_token().parse().unwrap());

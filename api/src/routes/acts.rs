@@ -1,4 +1,4 @@
-//! What operators do to channels and users. Each has a plan, and is in the audit list.
+//! Admin actions on channels and users. Each supports a dry run and is audited.
 
 use jindou_core::channel_info::{
     Flag,
@@ -21,20 +21,20 @@ use crate::{
     user::devices::{self, DeviceQuitBody},
 };
 
-/// The right to change channels, and who may send to them.
+/// The permission to change channels and their lists.
 pub(crate) const CHANNELS: &str = "channelChange";
-/// The right to keep users out, or quiet.
+/// The permission to ban and mute users.
 pub(crate) const USERS: &str = "userChange";
 
 const SUBSCRIBERS: &str = r#"{"channel_id":"g1","channel_type":2,"subscribers":["u1"]}"#;
 const USER: &str = r#"{"uid":"u1"}"#;
 
-/// An act on a channel.
+/// An admin action on a channel.
 const fn channel(name: &'static str, path: &'static str, summary: &'static str) -> Row {
     post_manager(Always(CHANNELS), path, summary).acts(name, audit::channel)
 }
 
-/// An act on a user.
+/// An admin action on a user.
 const fn user(name: &'static str, path: &'static str, summary: &'static str) -> Row {
     post_manager(Always(USERS), path, summary).acts(name, audit::user)
 }

@@ -1,4 +1,4 @@
-//! Nodes and slots, and the changes of them.
+//! Cluster status and administration routes.
 
 use http::StatusCode;
 
@@ -42,7 +42,7 @@ routes! { Cluster |api, call|
         => logs::logs(api, call).await,
     Audit = get(Manager, "/cluster/audit", "What operators have done, the newest first")
         .with("limit=50&before=0") => audit::audit(api, call).await,
-    // v2 answers nothing, and checks nothing.
+    // v2 also performs no check and returns an empty body.
     CheckLogConflict = get(Both, "/cluster/devtools/checkLogConflict", "Nothing")
         => Ok(HttpResponse::empty(StatusCode::OK)),
     Migrate = post_both(Always("slotMigrate"), "/cluster/slots/{id}/migrate", "Move a replica")

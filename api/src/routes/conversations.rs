@@ -1,4 +1,4 @@
-//! Conversations: to list, to read and to delete.
+//! Conversation routes.
 
 use super::{post, routes};
 use crate::{

@@ -1,4 +1,4 @@
-//! Pages of what all slots have.
+//! Cluster-wide search routes.
 
 use jindou_core::channel_info::List;
 
@@ -8,11 +8,11 @@ use crate::{
     manager::{Need::Read, VIEW},
 };
 
-/// How channels are looked for. What is empty filters nothing.
+/// Channel search parameters. Empty values do not filter.
 const CHANNELS: &str = "channel_id=&channel_type=0&ban=&disband=&subscriber_count_gte=0\
     &subscriber_count_lte=&denylist_count_gte=0&denylist_count_lte=&allowlist_count_gte=0\
     &allowlist_count_lte=&offset_created_at=0&pre=0&limit=20";
-/// The same among those that a node leads.
+/// The same parameters for channels led by one node.
 const NODE_CHANNELS: &str = "id=1001&channel_id=&channel_type=0&ban=&disband=\
     &subscriber_count_gte=0&subscriber_count_lte=&denylist_count_gte=0&denylist_count_lte=\
     &allowlist_count_gte=0&allowlist_count_lte=&offset_created_at=0&pre=0&limit=20";

@@ -1,4 +1,4 @@
-//! From a method and a path to a row of the table.
+//! Route matching by method and path.
 
 use http::Method;
 use matchit::Router;
@@ -6,12 +6,12 @@ use matchit::Router;
 use super::{Ports, Row, Verb, row::Switch, rows};
 use crate::query::{decode_part, percent_encoded};
 
-/// What a path says where its pattern has a name, such as `id`.
+/// Path parameters, such as `id`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Params(Vec<(String, String)>);
 
 impl Params {
-    /// The text at a name; empty when the pattern has no such name.
+    /// A parameter's value; empty if the pattern has no such name.
     pub(crate) fn text(&self, name: &str) -> &str {
         self.0.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
     }
@@ -23,14 +23,13 @@ impl From<matchit::Params<'_, '_>> for Params {
     }
 }
 
-/// What a method and path lead to.
+/// The result of route matching.
 #[derive(Debug)]
 pub(crate) enum Found {
-    /// A route, and what the path says to it.
+    /// A route and its path parameters.
     Row(&'static Row, Params),
-    /// The path with one slash more or less at its end is known.
+    /// The path matches with its trailing slash added or removed.
     Elsewhere(String),
-    /// Nothing.
     Nothing,
 }
 
@@ -52,7 +51,7 @@ pub(crate) struct Routes {
 }
 
 impl Routes {
-    /// Builds the tables, with what is there only with `stress` and `pprofOn` if they are on.
+    /// Builds the tables, including the `stress` and `pprofOn` routes if enabled.
     pub(crate) fn new(stress_on: bool, profiling_on: bool) -> Self {
         let is_there = |row: &&Row| match row.switch {
             Switch::Always => true,
@@ -69,19 +68,19 @@ impl Routes {
         Self { api: of(Ports::Api), manager: of(Ports::Manager) }
     }
 
-    /// What a path of the API port leads to.
+    /// Matches a path on the API port.
     pub(crate) fn find(&self, method: &Method, path: &str) -> Found {
         self.api.find(method, path)
     }
 
-    /// What a path of the manager port leads to.
+    /// Matches a path on the manager port.
     pub(crate) fn find_manager(&self, method: &Method, path: &str) -> Found {
         self.manager.find(method, path)
     }
 }
 
 impl PortTables {
-    /// Adds a row. A test checks that none is refused.
+    /// Adds a route. A test checks that none conflict.
     fn put(&mut self, row: &'static Row) {
         let table = match row.verb {
             Verb::Get => &mut self.get,
@@ -105,7 +104,7 @@ impl PortTables {
                 return Found::Row(found.value, found.params.into());
             }
         }
-        // v2 looks for the path with or without a slash at its end, among the same method's.
+        // Like v2, try the same method with the trailing slash toggled.
         let other = match path.strip_suffix('/') {
             Some("") => return Found::Nothing,
             Some(shorter) => shorter.to_owned(),
@@ -118,7 +117,7 @@ impl PortTables {
     }
 }
 
-/// A path for routes as it may stand in a header: it has its `%` encoded already.
+/// Encodes a routing path for the Location header. Its `%` is already encoded.
 fn encode_path(path: &str) -> String {
     percent_encoded(path, "/-_.~!$&'()*+,;=:@%")
 }

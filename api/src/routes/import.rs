@@ -1,4 +1,4 @@
-//! What `jindou import` writes.
+//! The routes used by `jindou import`.
 
 use super::{Ports::Api, get, post_both, routes};
 use crate::{

@@ -1,4 +1,4 @@
-//! Routes of v2 that this version knows and does not serve: Go's profiles.
+//! v2 routes that are not implemented: Go's pprof.
 
 use super::{Ports::Api, Row, get, row::Switch::Profiling};
 

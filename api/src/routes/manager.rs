@@ -1,4 +1,4 @@
-//! The log-in, and what only the manager port has.
+//! Login routes, and routes served only on the manager port.
 
 use super::{Ports::Manager, Row, get, post_both, routes};
 use crate::{
@@ -7,7 +7,7 @@ use crate::{
     metrics, overview, samples, why,
 };
 
-/// The largest body of a log-in: anybody may send one.
+/// The login body limit. It is small because the route is unauthenticated.
 const LOGIN_SIZE_MAX: usize = 4 << 10;
 
 routes! { Manager |api, call|

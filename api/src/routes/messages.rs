@@ -1,4 +1,4 @@
-//! Messages: to send, to find, to read again, and streams.
+//! Message and stream routes.
 
 use super::{Ports::Api, get, post, post_both, routes};
 use crate::{

@@ -1,7 +1,7 @@
-//! Every route of the API port and the manager port, a row each (docs/http-api.md). From the
-//! rows come dispatch, rights, the documentation and what fuzzing reads.
+//! The route table of the API and manager ports (docs/http-api.md). It drives dispatch,
+//! permissions, documentation and fuzzing.
 //!
-//! To add a route, write its function and a row.
+//! To add a route, write its handler and add a row.
 
 mod acts;
 mod channels;
@@ -35,7 +35,7 @@ use crate::{
     response::ApiResult,
 };
 
-/// What answers a route, by its group.
+/// Identifies a route's handler within its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Handler {
     System(system::Route),
@@ -52,7 +52,7 @@ pub(crate) enum Handler {
     Stress(stress::Route),
 }
 
-/// All routes, by the names of their groups.
+/// All routes, grouped for the documentation.
 pub(crate) static GROUPS: &[(&str, &[Row])] = &[
     ("System", system::ROWS),
     ("Users", users::ROWS),
@@ -76,7 +76,7 @@ pub(crate) fn rows() -> impl Iterator<Item = &'static Row> {
 }
 
 impl Handler {
-    /// Answers a request whose body is read.
+    /// Runs the handler on a request whose body has been read.
     pub(crate) fn answer<'a>(self, api: &'a Api, call: &'a Call) -> LocalBoxFuture<'a, ApiResult> {
         match self {
             Self::System(route) => route.answer(api, call),

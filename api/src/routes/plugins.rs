@@ -1,4 +1,4 @@
-//! Tags, and plugins.
+//! Tag and plugin routes.
 
 use super::{
     Ports::{Both, Manager},
@@ -26,7 +26,7 @@ routes! { Plugins |api, call|
         .with("plugin=p1&limit=100&node_id=0") => host::lines(api, call).await,
     Bindings = get(Both, "/plugin/bind", "Which user belongs to which plugin")
         .with("uid=u1&plugin_no=") => plugin::bindings(api, call).await,
-    // Who binds users to plugins must have shown who it is, as in v2.
+    // Binding users to plugins requires a token, as in v2.
     Bind = post_both(Shown("pluginUserAdd"), "/plugin/bind", "Bind a user to a plugin")
         .acts("plugin_bind", audit::binding)
         .reads::<BindingBody>(BINDING) => plugin::bind(api, call).await,
@@ -43,7 +43,7 @@ routes! { Plugins |api, call|
         .acts("plugin_restart", audit::plugin)
         .reads::<UninstallBody>(r#"{"plugin_no":"p1","node_id":0}"#)
         => host::restart(api, call).await,
-    // It runs a program on every node.
+    // Installing executes code on every node.
     Install = post_both(Shown("pluginInstall"), "/plugin/install", "Install a plugin on all nodes")
         .with("file=p1.wkp")
         .acts("plugin_install", audit::upload)
@@ -54,7 +54,7 @@ routes! { Plugins |api, call|
         .with("plugin=p1")
         .acts("plugin_configure", audit::plugin)
         .reads::<ConfigBody>(r#"{"node_id":1001,"config":{}}"#) => host::configure(api, call).await,
-    // What a plugin does with a call, only it knows: every method but GET counts as writing.
+    // Plugin behaviour is opaque, so every method but GET counts as a write.
     Root = Row::new(Verb::Any, Both, Known("pluginCall"), "/plugins/{plugin}/", CALL)
         .with("plugin=p1") => Ok(host::forward(api, call).await),
     Call = Row::new(Verb::Any, Both, Known("pluginCall"), "/plugins/{plugin}/{*path}", CALL)

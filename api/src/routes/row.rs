@@ -1,4 +1,4 @@
-//! What a route is: all that is said of it stands in its row.
+//! The declaration of a route, with all its metadata.
 
 use crate::{
     audit::{Act, Tell},
@@ -12,51 +12,50 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) verb: Verb,
-    /// With names in braces; `{*path}` takes the rest.
+    /// Parameters are in braces; `{*path}` matches the rest.
     pub(crate) path: &'static str,
     pub(crate) ports: Ports,
     pub(crate) need: Need,
-    /// What it does, in one line.
+    /// A one-line description.
     pub(crate) summary: &'static str,
-    /// An example of what the path and the query name: `id=1&limit=20`.
+    /// Example path and query parameters: `id=1&limit=20`.
     pub(crate) params: &'static str,
     pub(crate) body: Option<Body>,
-    /// Its body is a file, which goes to disk while it comes.
+    /// The body is a file that is streamed to disk.
     pub(crate) takes_file: bool,
     pub(crate) behind: Behind,
     pub(crate) switch: Switch,
-    /// The largest body.
+    /// The body size limit.
     pub(crate) body_size_max: usize,
-    /// What the audit list says of it; `/manager/plan/…` tells what it would do.
+    /// Set for routes that are audited and support dry runs.
     pub(crate) act: Option<Act>,
-    /// Asks for no `managerToken`, so that a container's check works (docs/health.md).
+    /// Requires no `managerToken`, so that container health checks work (docs/health.md).
     pub(crate) is_health: bool,
 }
 
-/// What answers a route.
+/// The implementation of a route.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Behind {
-    /// Nothing: v2 has it, and this version does not serve it.
+    /// A v2 route that this version does not serve.
     Later,
-    /// A page, by its decoded path and the head of the request: no body is read for it.
+    /// A static page, selected by decoded path and request head. No body is read.
     Page(Page),
     Handler(Handler),
 }
 
-/// Answers with a page.
+/// Serves a static page.
 pub(crate) type Page = fn(&str, &HttpRequest) -> HttpResponse;
 
 /// The methods of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verb {
-    /// HEAD, too.
+    /// Includes HEAD.
     Get,
     Post,
-    /// Every one.
     Any,
 }
 
-/// Where a route is.
+/// The ports that serve a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ports {
     Api,
@@ -64,7 +63,7 @@ pub(crate) enum Ports {
     Both,
 }
 
-/// The setting with which a route is there.
+/// The setting that enables a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Switch {
     Always,
@@ -72,7 +71,7 @@ pub(crate) enum Switch {
     Profiling,
 }
 
-/// What a route reads.
+/// A route's request body.
 #[derive(Debug)]
 pub(crate) struct Body {
     /// An example, in JSON.
@@ -85,17 +84,17 @@ pub(super) const fn get(ports: Ports, path: &'static str, summary: &'static str)
     Row::new(Verb::Get, ports, Need::Nothing, path, summary)
 }
 
-/// A POST route of the API port, for everybody who is let in.
+/// A POST route on the API port that needs no specific permission.
 pub(super) const fn post(path: &'static str, summary: &'static str) -> Row {
     Row::new(Verb::Post, Ports::Api, Need::Nothing, path, summary)
 }
 
-/// A POST route of both ports, and the right that it asks for.
+/// A POST route on both ports.
 pub(super) const fn post_both(need: Need, path: &'static str, summary: &'static str) -> Row {
     Row::new(Verb::Post, Ports::Both, need, path, summary)
 }
 
-/// A POST route of the manager port, and the right that it asks for.
+/// A POST route on the manager port.
 pub(super) const fn post_manager(need: Need, path: &'static str, summary: &'static str) -> Row {
     Row::new(Verb::Post, Ports::Manager, need, path, summary)
 }
@@ -125,31 +124,31 @@ impl Row {
         }
     }
 
-    /// With names in its path or query.
+    /// Sets example path and query parameters.
     pub(super) const fn with(mut self, params: &'static str) -> Self {
         self.params = params;
         self
     }
 
-    /// With a body.
+    /// Declares the body type and an example.
     pub(super) const fn reads<T: Field + Default>(mut self, example: &'static str) -> Self {
         self.body = Some(Body { example, kind: AnyBody::of::<T>() });
         self
     }
 
-    /// With a file that is to be a plugin.
+    /// Declares the body as a plugin upload.
     pub(super) const fn takes_plugin(mut self) -> Self {
         self.takes_file = true;
         self
     }
 
-    /// With a body of so many bytes at most.
+    /// Sets the body size limit.
     pub(super) const fn up_to(mut self, size: usize) -> Self {
         self.body_size_max = size;
         self
     }
 
-    /// An act of an operator.
+    /// Marks the route as an admin action.
     pub(super) const fn acts(mut self, name: &'static str, tell: Tell) -> Self {
         self.act = Some(Act { name, tell });
         self
@@ -161,7 +160,7 @@ impl Row {
         self
     }
 
-    /// Only with a setting.
+    /// Enables the route only with a setting.
     pub(super) const fn when(mut self, switch: Switch) -> Self {
         self.switch = switch;
         self
@@ -182,7 +181,7 @@ impl Row {
         !matches!(self.behind, Behind::Later)
     }
 
-    /// What the path and the query name, each with its example, and how the path writes it.
+    /// Each parameter's name, example and, for path parameters, placeholder.
     pub(crate) fn names(
         &self,
     ) -> impl Iterator<Item = (&'static str, &'static str, Option<String>)> {
@@ -193,7 +192,7 @@ impl Row {
         })
     }
 
-    /// Its path and query with their examples.
+    /// An example path and query.
     pub(crate) fn target(&self) -> String {
         let (mut path, mut query) = (self.path.to_owned(), Vec::new());
         for (name, example, form) in self.names() {
@@ -205,22 +204,22 @@ impl Row {
         if query.is_empty() { path } else { format!("{path}?{}", query.join("&")) }
     }
 
-    /// Whether a port has it.
+    /// Whether `port` serves the route.
     pub(crate) fn is_on(&self, port: Ports) -> bool {
         self.ports == port || self.ports == Ports::Both
     }
 }
 
-/// The routes of a group, each a name, its row, and what answers it:
+/// Declares a group of routes, each with a name, specification and handler:
 ///
 /// ```text
 /// routes! { Users |api, call|
-///     Token = post("/user/token", "Register a device").reads::<TokenBody>("{}")
+///     Token = post("/user/token", "Register a device").with_body::<TokenBody>("{}")
 ///         => devices::token(api, call).await,
 /// }
 /// ```
 ///
-/// They become `Route`, by which a request is dispatched, and `ROWS`.
+/// Generates the `Route` enum for dispatch, and `ROWS`.
 macro_rules! routes {
     ($group:ident |$api:ident, $call:ident| $($name:ident = $row:expr => $answer:expr,)+) => {
         /// A route of this group.
@@ -233,7 +232,8 @@ macro_rules! routes {
             &[$($row.answered_by($crate::routes::Handler::$group(Route::$name)),)+];
 
         impl Route {
-            /// Boxed one by one: a future of all would be as large as the largest, and be copied for each request.
+            /// Boxed per route: a combined future would be as large as the largest and be copied
+            /// for each request.
             pub(super) fn answer<'a>(
                 self,
                 $api: &'a $crate::api::Api,

@@ -1,4 +1,4 @@
-//! Load tests, which testers put on this cluster.
+//! Load test routes.
 
 use super::{Ports::Both, Row, get, post_both, routes, row::Switch::Stress};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
 const TESTER: &str = r#"{"no":"t1"}"#;
 const TASK: &str = r#"{"no":"t1","online":100,"p2p":{"count":50,"msg_rate":60}}"#;
 
-/// Whoever asks for load must have the right to it on either port.
+/// Load test actions require the `stress` permission on both ports.
 const fn act(name: &'static str, path: &'static str, summary: &'static str) -> Row {
     post_both(Always("stress"), path, summary).acts(name, audit::tester)
 }

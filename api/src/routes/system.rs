@@ -1,4 +1,4 @@
-//! What a node says of itself, and its connections.
+//! Health, node information, connection and documentation routes.
 
 use super::{Ports::Api, Ports::Both, get, post, post_both, routes};
 use crate::{

@@ -1,9 +1,9 @@
-//! Samples of all nodes for charts: GET /manager/samples and v2's /metrics/app, cluster and system
+//! Time series for charts: GET /manager/samples and v2's /metrics/app, cluster and system
 //! (docs/http-api.md#samples).
 //!
 //! ```text
-//!   every 5 s ─► series: counters become rates ─► ring      a call ─► window ─► own ring, other nodes ─► JSON
-//!                                                                        └ over a day ─► Prometheus ─┘
+//! every 5 s ─► series: counters become rates ─► ring
+//! request ─► window ─► local ring and peers (over a day: Prometheus) ─► JSON
 //! ```
 
 mod past;
@@ -33,17 +33,17 @@ use crate::{
     varz,
 };
 
-/// Seconds that a chart shows when nobody says how many.
+/// The default chart range in seconds.
 const RANGE_S: i64 = 300;
 
-/// A node that lacks more entries than are under way in a busy moment is behind.
+/// The lag above which a node counts as behind. It exceeds the entries in flight under load.
 pub(crate) const BEHIND_ENTRIES: u64 = 1_000;
-/// Seconds for which the last known value of a series counts as the latest.
+/// The maximum age of a value reported as the latest.
 const LATEST_S: i64 = 60;
-/// The least time from which can be told how fast the disk fills.
+/// The minimum history needed to estimate the disk fill rate.
 const FILLING_S: i64 = 600;
 
-/// What a node remembers of itself, shared by its shards.
+/// A node's metric history, shared by its shards.
 #[derive(Debug, Default)]
 pub struct Samples(Mutex<Kept>);
 
@@ -52,7 +52,7 @@ struct Kept {
     ring: Ring,
     /// The counters at the last sample.
     last: Option<Counts>,
-    /// Unix ms since which nodes are behind in the slots led here.
+    /// When each peer began lagging in locally led groups, in Unix ms.
     behind: BTreeMap<NodeId, i64>,
 }
 
@@ -68,12 +68,12 @@ impl Samples {
         values.into_iter().rev().flatten().next()
     }
 
-    /// Since when a node is behind, in Unix ms.
+    /// When a node began lagging, in Unix ms.
     pub(crate) fn behind_since(&self, node: NodeId) -> Option<i64> {
         self.kept().behind.get(&node).copied()
     }
 
-    /// In how many seconds the disk is full if it goes on as it did for up to a day.
+    /// Seconds until the disk is full, extrapolated from up to one day.
     #[expect(clippy::cast_possible_truncation, reason = "as many as fit")]
     pub(crate) fn full_in_s(&self, now_s: i64) -> Option<i64> {
         let series = series::place("disk_free")?;
@@ -89,7 +89,7 @@ impl Samples {
     }
 }
 
-/// A number as JSON: whole ones without a point.
+/// A float that serializes whole values as integers.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Number(pub(crate) f32);
@@ -106,11 +106,11 @@ impl Serialize for Number {
     }
 }
 
-/// Which samples of a node.
+/// Selects samples from a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Wanted {
     window: Window,
-    /// Of these series; empty: of all.
+    /// Series names; empty selects all.
     names: Vec<String>,
 }
 
@@ -130,7 +130,8 @@ pub struct Series {
 }
 
 impl Api {
-    /// Measures this node; to be called every 5 s, on one shard. What can't be read now is missing.
+    /// Samples this node. Call it every 5 s on one shard. Skips the sample if statistics are
+    /// unavailable.
     pub async fn take_sample(&self) {
         let Ok(shards) = varz::of_shards(self).await else { return };
         let Ok(figures) = self.node.figures().await else { return };
@@ -191,8 +192,8 @@ fn only(call: &Call) -> Option<NodeId> {
     Some(call.query.unsigned("node_id")).filter(|node| *node != 0).map(NodeId)
 }
 
-/// The last seconds that a query asks for. Beyond what nodes keep there is Prometheus, if one is set, for those
-/// who have logged in.
+/// The requested time window. Ranges beyond local retention need Prometheus and an authenticated
+/// caller.
 fn window(api: &Api, call: &Call, name: &str) -> Window {
     let range_s = Some(call.query.signed(name)).filter(|range_s| *range_s > 0);
     let (range_s, now_s) = (range_s.unwrap_or(RANGE_S), api.node.now().unix_ms.div_euclid(1000));

@@ -1,5 +1,5 @@
-//! Ranges that nodes don't keep, from the Prometheus that collects their /metrics. One question has all series:
-//! each is added up by node, of which it has the label `id`, and is named by a label of its own.
+//! Queries Prometheus for ranges beyond local retention. One query covers all series: each is
+//! summed by node (label `id`) and named by the `series` label.
 
 use jindou_core::id::NodeId;
 use serde::Deserialize;
@@ -10,7 +10,7 @@ use super::{
     series::{Of, SERIES},
 };
 
-/// The metric behind a series. Those without one have no past.
+/// The metric for each series. Other series have no long-term history.
 const METRICS: &[(&str, &str)] = &[
     ("connections", "app_conn_count_total"),
     ("users", "app_online_user_count_total"),
@@ -59,8 +59,8 @@ const METRICS: &[(&str, &str)] = &[
     ("disk_free", "jindou_disk_free_bytes"),
 ];
 
-/// What Prometheus is asked at `/api/v1/query_range`, and how its answer is read: that takes time, and is
-/// for a thread that has it.
+/// A `/api/v1/query_range` query and its response parser. Parsing is slow, so run it off the shard
+/// threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PastQuery {
     window: Window,
@@ -69,7 +69,7 @@ pub struct PastQuery {
 }
 
 impl PastQuery {
-    /// `None`: Prometheus knows none of these series.
+    /// `None` if Prometheus has none of the series.
     pub(super) fn new(wanted: &Wanted, only: Option<NodeId>) -> Option<Self> {
         let window = wanted.window;
         let nodes =
@@ -99,10 +99,10 @@ impl PastQuery {
         ]
     }
 
-    /// Reads the response.
+    /// Parses the response.
     ///
     /// # Errors
-    /// What Prometheus says is wrong, or that something else has answered.
+    /// Prometheus reported an error, or the response is malformed.
     pub fn read(&self, response: &[u8]) -> Result<Vec<Series>, String> {
         let response: ResponseJson = serde_json::from_slice(response)
             .map_err(|error| format!("its answer is not Prometheus': {error}"))?;
@@ -129,7 +129,7 @@ impl PastQuery {
         Series { name: found.metric.series, node_id: found.metric.id, values }
     }
 
-    /// Which value is of a time.
+    /// The index of the sample at a time.
     #[expect(clippy::cast_possible_truncation, reason = "seconds have no more digits")]
     fn place(&self, time_s: f64) -> Option<usize> {
         let passed_s = (time_s.round() as i64).checked_sub(self.window.from)?;
@@ -151,7 +151,7 @@ struct DataJson {
 #[derive(Deserialize)]
 struct FoundJson {
     metric: LabelsJson,
-    /// Unix seconds, and the number as a text.
+    /// Unix seconds, and the value as a string.
     values: Vec<(f64, String)>,
 }
 

@@ -1,32 +1,32 @@
-//! What a node remembers of itself: a sample every 5 s for an hour, and one a minute for a day. With 50
-//! series that is less than half a megabyte, taken when the first sample comes.
+//! Ring buffers of metric history: a sample every 5 s for an hour, and one per minute for a day. 50
+//! series take under half a megabyte, allocated on the first sample.
 
 /// Seconds between samples.
 pub(super) const STEP_S: i64 = 5;
-/// Seconds between those that are kept for a day.
+/// Seconds between downsampled values.
 pub(super) const LONG_STEP_S: i64 = 60;
 /// The longest range that has a sample every 5 s.
 const SHORT_S: i64 = 3_600;
-/// The longest range that is kept.
+/// The local retention period.
 pub(super) const LONG_S: i64 = 86_400;
-/// The longest range at all: what Prometheus is asked for has a bound, too.
+/// The longest range queried from Prometheus.
 const PAST_S: i64 = 366 * LONG_S;
-/// About how many samples such a range has.
+/// The approximate number of samples in such a range.
 const PAST_COUNT: i64 = 432;
 
-/// How the samples of a minute become one.
+/// The downsampling function for one minute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fold {
     Mean,
     Most,
 }
 
-/// Samples at steps of one length. A value that is not known is NaN.
+/// Samples at a fixed interval. Unknown values are NaN.
 #[derive(Debug)]
 struct Track {
     step_s: i64,
     count: usize,
-    /// Which step stands at a place.
+    /// The step stored at each index.
     steps: Vec<i64>,
     values: Vec<f32>,
 }
@@ -75,7 +75,7 @@ impl Default for Ring {
     }
 }
 
-/// Steps of a track.
+/// A range of evenly spaced samples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct Window {
     /// Seconds between samples.
@@ -95,7 +95,7 @@ impl Window {
         Self { step_s, from, count: usize::try_from(count).unwrap_or(0) }
     }
 
-    /// The last `range_s` seconds, more than a node keeps.
+    /// The last `range_s` seconds, for ranges beyond local retention.
     pub(super) fn past(range_s: i64, now_s: i64) -> Self {
         let range_s = range_s.clamp(LONG_S, PAST_S);
         let minutes = (range_s / PAST_COUNT + LONG_STEP_S - 1) / LONG_STEP_S;
@@ -105,19 +105,19 @@ impl Window {
         Self { step_s, from, count: usize::try_from(count).unwrap_or(0) }
     }
 
-    /// Whether nodes keep samples at its steps.
+    /// Whether nodes retain samples at this resolution.
     pub(super) fn is_kept(self) -> bool {
         self.step_s <= LONG_STEP_S
     }
 
-    /// The seconds of its samples.
+    /// The sample times in Unix seconds.
     pub(super) fn times(self) -> impl Iterator<Item = i64> {
         (0_i64..).take(self.count).map(move |n| self.from + n * self.step_s)
     }
 }
 
 impl Ring {
-    /// Keeps what was measured at a time.
+    /// Records a sample.
     pub(super) fn put(&mut self, now_s: i64, sample: &[f32], fold: impl Fn(usize) -> Fold) {
         self.short.put(now_s.div_euclid(STEP_S), sample);
         let minute = now_s.div_euclid(LONG_STEP_S);
@@ -132,7 +132,7 @@ impl Ring {
                 }
                 match fold(series) {
                     Fold::Most => most,
-                    // Of none it is not a number, which is what it should be.
+                    // No samples yields NaN, as intended.
                     Fold::Mean => sum / f32::from(count),
                 }
             })

@@ -1,4 +1,4 @@
-//! What is measured: each series with its name and how it is read from a node's counters.
+//! The sampled series and their derivation from a node's counters.
 
 use jindou_core::{durations::Durations, request::Vars};
 
@@ -15,7 +15,7 @@ pub(super) struct Counts {
     pub(super) shards: Vec<Vars>,
     pub(super) io: Vec<Io>,
     pub(super) process: Process,
-    /// Entries that the follower furthest behind lacks of the slots led here.
+    /// The largest follower lag in entries, across locally led groups.
     pub(super) lag: u64,
 }
 
@@ -33,20 +33,20 @@ impl Counts {
     }
 }
 
-/// How a value comes about.
+/// The derivation of a series.
 #[derive(Clone, Copy)]
 pub(super) enum Of {
-    /// As it is now.
+    /// The current value.
     Now(fn(&Counts) -> f64),
-    /// How much a counter grows in a second.
+    /// A counter's increase per second.
     Rate(fn(&Counts) -> u64),
-    /// Microseconds that so many per cent took at most.
+    /// A latency percentile in microseconds.
     Percentile(fn(&Counts) -> Durations, u64),
 }
 
 use Of::{Now, Percentile, Rate};
 
-/// A whole number in the words of charts, which have no more than 24 bits anyhow.
+/// Precision loss is harmless: samples keep only 24 bits.
 fn float(value: u64) -> f64 {
     value as f64
 }
@@ -112,12 +112,12 @@ fn refused(counts: &Counts) -> u64 {
     of_shards + counts.sum_io(|io| io.refused)
 }
 
-/// Where samples hold a series.
+/// The index of a series within a sample.
 pub(super) fn place(name: &str) -> Option<usize> {
     SERIES.iter().position(|(known, _)| *known == name)
 }
 
-/// How the samples of a minute become one: of durations the longest counts.
+/// The downsampling function of a series. Latencies use the maximum.
 pub(super) fn fold(series: usize) -> Fold {
     match SERIES.get(series) {
         Some((_, Percentile(..))) => Fold::Most,
@@ -125,7 +125,7 @@ pub(super) fn fold(series: usize) -> Fold {
     }
 }
 
-/// A sample: what is, and what has happened since an earlier look.
+/// Computes a sample from two counter snapshots.
 pub(super) fn sample(before: &Counts, now: &Counts) -> Vec<f32> {
     let passed_s = float(now.mono_ms.saturating_sub(before.mono_ms).max(1)) / 1_000.0;
     let value = |of: &Of| match of {

@@ -130,14 +130,14 @@ fn more_than_a_day_comes_from_prometheus() {
     let (from, end) = (from.to_string(), 1_735_689_600.to_string());
     let wanted = [("query", query), ("start", &from), ("end", &end), ("step", "600")];
     assert_eq!(form, wanted.map(|(name, value)| (name, value.to_owned())));
-    // Routes of v2 show it in v2's shape.
+    // v2's routes return the same data in v2's format.
     let app = get(&known, "/metrics/app?latest=259200");
     assert_eq!(
         (&app[0]["timestamp"], &app[0]["send_packet_count_rate"]),
         (&json!(1_735_431_000), &json!(0.5))
     );
 
-    // Who has not logged in gets what nodes keep.
+    // Anonymous callers get only locally retained data.
     let asked_before = known.node.past_asked.borrow().len();
     for path in ["/metrics/app", "/metrics/cluster", "/metrics/system"] {
         let response = known.call_manager("GET", &format!("{path}?latest=259200"));
@@ -155,7 +155,7 @@ fn more_than_a_day_comes_from_prometheus() {
         assert_eq!(away.get_manager(asked), crate::testing::err(&msg));
         assert_eq!(get(&away, "/metrics/app?latest=259200"), json!([]));
     }
-    // Of these it has nothing, and is not asked.
+    // Prometheus is not queried for series that it lacks.
     let nothing = get(&fixture(Ok("")), "/manager/samples?range=259200&names=ack_p99_us");
     assert_eq!(nothing["series"], json!([]));
 }

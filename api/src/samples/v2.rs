@@ -1,5 +1,5 @@
-//! The charts of v2's pages: /metrics/app, /metrics/cluster and /metrics/system, in v2's shape, which it
-//! makes of what Prometheus knows. The times of its points are ours: one a step.
+//! v2's chart routes: /metrics/app, /metrics/cluster and /metrics/system. They keep the format that
+//! v2 builds from Prometheus, with one point per sample step.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ const APP: &[Field] = &[
     ("pong_packet_bytes_rate", "pong_bytes"),
 ];
 
-/// What v2 calls the sync of its replicas is Raft's traffic here.
+/// v2's replica sync traffic corresponds to Raft traffic.
 const CLUSTER: &[Field] = &[
     ("channel_propose_count_rate", "proposes"),
     ("channel_propose_failed_count_rate", "proposes_failed"),
@@ -72,7 +72,7 @@ const SYSTEM: &[Field] = &[
 /// The one field of /metrics/system that is a number, not a list by node.
 const FILES: &str = "filefd_allocated";
 
-/// The value of each node that has one at a time.
+/// Each node's value at a sample index, where present.
 fn at<'a>(all: &'a [Series], name: &str, place: usize) -> Vec<(&'a str, f32)> {
     let named = all.iter().filter(|series| series.name == name);
     let known =
@@ -98,7 +98,7 @@ fn by_node(_: &str, known: Vec<(&str, f32)>) -> Value {
     if labelled.is_empty() { Value::Null } else { json!(labelled) }
 }
 
-/// How many points are written before others have their turn.
+/// Points built between yields.
 const POINTS_PER_TURN: usize = 32;
 
 /// The points at which some node was measured.
@@ -110,7 +110,7 @@ async fn points(
 ) -> BTreeMap<i64, Map<String, Value>> {
     let window = window(api, call, "latest");
     let names = fields.iter().map(|(_, name)| (*name).to_owned()).collect();
-    // As v2: a Prometheus that does not answer has nothing.
+    // As in v2, a Prometheus failure yields no data.
     let (all, _) = gather(api, Wanted { window, names }, only(call)).await.unwrap_or_default();
     let is_known = |place: usize| {
         all.iter().any(|series| series.values.get(place).is_some_and(Option::is_some))

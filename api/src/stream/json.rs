@@ -1,4 +1,4 @@
-//! What message results say of streams, and what eventsync says of lanes (docs/http-api.md#streams).
+//! JSON for streams in message results and for substreams in eventsync (docs/http-api.md#streams).
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use jindou_core::{
@@ -13,7 +13,7 @@ use crate::{
     message::object::MessageJson,
 };
 
-/// How much a message result says of its stream.
+/// The level of stream detail in a message result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Detail {
     /// Everything.
@@ -86,7 +86,7 @@ impl Serialize for SnapshotJson<'_> {
     }
 }
 
-/// The message with what its stream adds; as it is when nothing was appended.
+/// Renders a message, adding stream fields if it has events.
 pub(crate) fn show<'a>(
     message: &'a Message,
     view: &'a StreamView,
@@ -134,7 +134,7 @@ fn lane_json(lane: &LaneView, detail: Detail) -> LaneJson<'_> {
     }
 }
 
-/// The text that clients of before events show, in base64.
+/// The base64 text for legacy clients without event support.
 fn stream_data(snapshot: Snapshot<'_>) -> String {
     let json = match snapshot {
         Snapshot::Text(text) => return STANDARD.encode(text),
@@ -160,7 +160,7 @@ fn stream_data(snapshot: Snapshot<'_>) -> String {
     }
 }
 
-/// A lane in eventsync: its last stored event.
+/// A substream's last stored event, as returned by eventsync.
 #[derive(Serialize)]
 pub(crate) struct StoredLaneJson<'a> {
     event_id: &'a str,
@@ -200,7 +200,6 @@ impl Serialize for StoredPayload<'_> {
 }
 
 impl<'a> StoredLaneJson<'a> {
-    /// The stored state of a lane.
     pub(crate) fn new(view: &'a LaneView) -> Self {
         Self {
             event_id: &view.lane.event_id,

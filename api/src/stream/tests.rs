@@ -5,8 +5,8 @@ use jindou_core::stream::{EventPlace, Lane, Source};
 use super::*;
 use crate::testing::{Fixture, err, message};
 
-/// A node at which client numbers belong to `bot` in a group `g`, and events find their place once
-/// their number is claimed.
+/// Client message numbers belong to `bot` in group channel `g`. Events are appended once their
+/// number is claimed.
 fn node() -> Fixture {
     Fixture::answers(|_, request| match request {
         Request::StreamEvent(event) if !event.claimed => {

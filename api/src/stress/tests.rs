@@ -15,7 +15,7 @@ use crate::testing::{Fixture, seen};
 
 const ADDR: &str = "http://127.0.0.1:9466";
 
-/// Group 0 as far as it matters here, and one tester that is allowed.
+/// A mock metadata group and one allowed tester.
 fn fixture(answers: Vec<(&'static str, Result<String, String>)>) -> Fixture {
     let kept: Rc<RefCell<BTreeMap<String, Bytes>>> = Rc::default();
     Fixture::configured(
@@ -51,7 +51,7 @@ fn ok_text(text: &str) -> Result<String, String> {
 
 #[test]
 fn a_tester_is_added_started_watched_stopped_and_forgotten() {
-    // As v2's testers answer.
+    // Responses of v2's testers.
     let fixture = fixture(vec![
         ("/v1/exchange", ok_text(r#"{"id":"t1"}"#)),
         ("/v1/systemInfo", ok_text(r#"{"no":"x","addr":"","cpu_percent":1.5,"status":1}"#)),

@@ -53,7 +53,7 @@ body! {
     DeviceQuitBody { uid: String, device_flag: i64, }
 }
 
-/// POST /user/device_quit: forgets tokens and ends the connections of their devices.
+/// POST /user/device_quit: revokes device tokens and closes their connections.
 pub(crate) async fn device_quit(api: &Api, call: &Call) -> ApiResult {
     let body: DeviceQuitBody = call.read()?;
     if body.uid.is_empty() {
@@ -64,7 +64,7 @@ pub(crate) async fn device_quit(api: &Api, call: &Call) -> ApiResult {
         return answer;
     }
     let device_flags = match (body.device_flag, u8::try_from(body.device_flag)) {
-        // All there can be; v2 knows three.
+        // Every possible flag; v2 covers only three.
         (-1, _) => (0..=u8::MAX).collect(),
         (_, Ok(flag)) => vec![flag],
         // No device has such a flag.
@@ -82,10 +82,10 @@ struct OnlineJson<'a> {
     online: u8,
 }
 
-/// How many users of one question are looked at before others have their turn.
+/// Users processed between yields.
 const USERS_PER_TURN: usize = 4_096;
 
-/// POST /user/onlinestatus: one item per connection of each uid, in the order of the question.
+/// POST /user/onlinestatus: one item per connection of each uid, in request order.
 pub(crate) async fn online_status(api: &Api, call: &Call) -> ApiResult {
     let uids: Vec<String> = call.read_list(api.node()).await?;
     if uids.is_empty() {

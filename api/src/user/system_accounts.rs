@@ -1,5 +1,5 @@
-//! System accounts (docs/http-api.md#system-accounts): who passes the sender checks, and may always
-//! be written to. The list is the cluster's: a change is answered when every node goes by it.
+//! System accounts (docs/http-api.md#system-accounts), which bypass sender checks and can always be
+//! sent to. The list is cluster-wide: a change is acknowledged once every node has applied it.
 
 use futures::future::join_all;
 use jindou_core::{
@@ -20,7 +20,7 @@ body! {
     UidsBody { uids: Vec<String>, }
 }
 
-/// POST /user/systemuids_add and _remove. Adding twice and removing strangers is harmless.
+/// POST /user/systemuids_add and _remove. Both are idempotent.
 pub(crate) async fn change(api: &Api, call: &Call, add: bool) -> ApiResult {
     let body: UidsBody = call.read()?;
     api.settings.check_uids("uid", &body.uids)?;
@@ -30,8 +30,8 @@ pub(crate) async fn change(api: &Api, call: &Call, add: bool) -> ApiResult {
     done(&reply.await, storage)
 }
 
-/// POST /user/systemuids_add_to_cache and _remove_from_cache: this node goes by it, and the list stays
-/// as it is.
+/// POST /user/systemuids_add_to_cache and _remove_from_cache: changes only this node's cache, not
+/// the stored list.
 pub(crate) async fn change_cache(api: &Api, call: &Call, add: bool) -> ApiResult {
     let body: UidsBody = call.read()?;
     api.settings.check_uids("uid", &body.uids)?;
@@ -46,8 +46,8 @@ pub(crate) async fn change_cache(api: &Api, call: &Call, add: bool) -> ApiResult
     Ok(ok())
 }
 
-/// GET /user/systemuids: those that were added, sorted. Without any the list is empty where v2 says
-/// `null`: who can read one account can read none, and not every client can read `null` for a list.
+/// GET /user/systemuids: the added accounts, sorted. Returns `[]` where v2 returns `null`, which
+/// some clients cannot parse as a list.
 pub(crate) async fn list(api: &Api) -> ApiResult {
     let request = Request::ReadClusterKeys { prefix: SYSTEM_UID_PREFIX.to_owned() };
     let reply = api.node.ask(Target::Slot(CLUSTER_SLOT), request).await;

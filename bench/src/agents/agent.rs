@@ -1,4 +1,4 @@
-//! The generator that does what a coordinator says, one load after another.
+//! The agent: runs workloads for coordinators, one at a time.
 
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Mutex, PoisonError};
@@ -12,7 +12,7 @@ use crate::counts::Counts;
 use crate::report::{Measured, limit};
 use crate::run::{Cues, Plan, chat};
 
-/// Listens until the process ends.
+/// Listens until the process exits.
 pub(crate) fn agent(args: &AgentArgs) -> anyhow::Result<()> {
     let secret = read_secret(&args.secret)?;
     let listener =
@@ -21,10 +21,10 @@ pub(crate) fn agent(args: &AgentArgs) -> anyhow::Result<()> {
     serve(&listener, &secret)
 }
 
-/// Serves coordinators who know the secret, one after another.
+/// Serves authenticated coordinators, one at a time.
 ///
 /// # Errors
-/// The listener is of no use any more.
+/// Accepting a connection failed.
 pub fn serve(listener: &TcpListener, secret: &[u8]) -> anyhow::Result<()> {
     loop {
         let (socket, coordinator) = listener.accept().context("accept")?;
@@ -46,14 +46,15 @@ fn attend(socket: TcpStream, secret: &[u8]) -> anyhow::Result<()> {
     match done {
         Ok(measured) => link.say(&Say::Done(Box::new(measured))),
         Err(error) => {
-            // The coordinator may be what has failed.
+            // The failure may be a lost coordinator.
             let _ = link.say(&Say::Failed(format!("{error:#}")));
             Err(error)
         }
     }
 }
 
-/// Puts the load on. Files and processes of the command line are the coordinator's, and none is touched here.
+/// Runs the workload. Output files and PIDs in the arguments refer to the coordinator's machine and
+/// are ignored.
 fn run(words: &[String], link: &Mutex<Link>) -> anyhow::Result<Measured> {
     let command = understand(words.iter().map(Into::into)).map_err(anyhow::Error::msg)?;
     let Command::Run(mut workload) = command else {
@@ -71,7 +72,7 @@ fn run(words: &[String], link: &Mutex<Link>) -> anyhow::Result<Measured> {
         ensure!(matches!(link.hear()?, Say::Go), "the coordinator did not say go");
         Ok(())
     };
-    // Whoever has asked for the load may have given up: it would go on for nobody.
+    // Stop early if the coordinator disconnects.
     let goes_on = || !link.lock().unwrap_or_else(PoisonError::into_inner).is_gone();
     let heed = |_: &Counts, _| goes_on();
     let plan = Plan::of(&workload)?;

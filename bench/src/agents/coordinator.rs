@@ -1,5 +1,5 @@
-//! The side that people talk to: gives each agent its share, starts them together and puts together what they have
-//! measured.
+//! The coordinator: divides the workload among agents, starts them together and merges their
+//! results.
 
 use std::io::IsTerminal as _;
 use std::net::TcpStream;
@@ -20,7 +20,7 @@ struct Agent<'a> {
 }
 
 impl Agent<'_> {
-    /// What it says, if that is no failure.
+    /// Receives a message, converting `Failed` into an error.
     fn hear(&mut self) -> anyhow::Result<Say> {
         match self.link.hear() {
             Ok(Say::Failed(why)) => bail!("agent {}: {why}", self.name),
@@ -30,7 +30,7 @@ impl Agent<'_> {
     }
 }
 
-/// Runs the workload on all agents at once.
+/// Runs the workload on all agents concurrently.
 pub(crate) fn coordinate(workload: &Workload, load: &Load) -> anyhow::Result<Measured> {
     let common = workload.common();
     let path =
@@ -58,7 +58,7 @@ pub(crate) fn coordinate(workload: &Workload, load: &Load) -> anyhow::Result<Mea
         let seconds = (load.warmup + load.duration).as_secs();
         eprintln!("{count} generators are connected, and put load on for {seconds} s");
     }
-    // What the server costs is seen from here, if at all.
+    // Only the coordinator measures the server's resource usage.
     let usage = (!common.pid.is_empty() || common.metrics().is_some()).then(|| {
         sleep(load.warmup);
         let before = Usage::read(common);
@@ -87,7 +87,7 @@ pub(crate) fn coordinate(workload: &Workload, load: &Load) -> anyhow::Result<Mea
     Ok(all)
 }
 
-/// The command line of one agent: the given one, with its own part of what is to be done.
+/// Builds an agent's command line: the original arguments plus overrides for its share of the load.
 fn share(
     workload: &Workload,
     load: &Load,

@@ -1,5 +1,5 @@
-//! A connection between coordinator and agent: lines of JSON, each signed with the secret that both know, so that nobody
-//! else makes an agent put load on anything. They are not encrypted.
+//! The connection between coordinator and agent. Each JSON line is authenticated with the shared
+//! secret, so unauthorized clients cannot direct an agent's load. Traffic is not encrypted.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -16,13 +16,13 @@ use sha2::Sha256;
 
 use super::Say;
 
-/// The shortest secret, in bytes.
+/// Minimum secret length in bytes.
 const SECRET_MIN: usize = 16;
-/// How long the other side has for its first words.
+/// Timeout for the handshake and the first message.
 const GREETING_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long it may be silent after that: a load may take hours.
+/// Read timeout after the handshake. A run may take hours.
 const SILENCE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Bytes of a line before the other side has proved that it knows the secret, and after that.
+/// Maximum line length in bytes before the peer has authenticated.
 const GREETING_SIZE_MAX: u64 = 256 << 10;
 const LINE_SIZE_MAX: u64 = 256 << 20;
 
@@ -35,14 +35,14 @@ pub(super) enum Side {
 pub(super) struct Link {
     reader: BufReader<TcpStream>,
     side: Side,
-    /// Of this connection, made of the secret and what both have drawn.
+    /// Session key, derived from the secret and both nonces.
     key: Vec<u8>,
-    /// Lines so far.
+    /// Line counters, signed to prevent replay.
     sent: u64,
     received: u64,
 }
 
-/// The secret that stands in a file.
+/// Reads the shared secret from a file.
 pub(crate) fn read_secret(path: &Path) -> anyhow::Result<Vec<u8>> {
     let text = std::fs::read(path).with_context(|| format!("read {}", path.display()))?;
     let secret = text.trim_ascii().to_vec();
@@ -51,7 +51,7 @@ pub(crate) fn read_secret(path: &Path) -> anyhow::Result<Vec<u8>> {
 }
 
 impl Link {
-    /// Agrees on the key of this connection.
+    /// Exchanges nonces and derives the session key.
     pub(super) fn new(socket: TcpStream, side: Side, secret: &[u8]) -> anyhow::Result<Link> {
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(GREETING_TIME_MAX))?;
@@ -82,7 +82,7 @@ impl Link {
         self.reader.get_mut().write_all(&line).context("the other side is gone")
     }
 
-    /// Whether the other side has gone, while nothing is expected of it.
+    /// Whether the peer has disconnected. Valid only while no message is expected.
     pub(super) fn is_gone(&self) -> bool {
         let flags = MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT;
         match recv(self.reader.get_ref().as_raw_fd(), &mut [0], flags) {
@@ -128,7 +128,7 @@ fn mac(key: &[u8], parts: &[&[u8]]) -> anyhow::Result<Hmac<Sha256>> {
     Ok(mac)
 }
 
-/// A byte of two hexadecimal digits.
+/// Parses two hexadecimal digits.
 fn hex(digits: &[u8; 2]) -> Option<u8> {
     u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
 }
@@ -160,7 +160,7 @@ mod tests {
         assert!(matches!(agent.hear().unwrap(), Say::Begin(words) if words == ["idle"]));
         agent.say(&Say::Connected).unwrap();
         assert!(matches!(coordinator.hear().unwrap(), Say::Connected));
-        // The same line again is not what the next one has to be.
+        // A replayed line has the wrong sequence number.
         coordinator.sent = 0;
         coordinator.say(&Say::Begin(vec!["idle".to_owned()])).unwrap();
         assert!(agent.hear().is_err());

@@ -1,12 +1,12 @@
-//! Several generators for one load: agents on other machines, which a coordinator starts together. Each measures by its own
-//! clock, and only lengths of time are put together.
+//! Distributed load generation: a coordinator starts agents on other machines simultaneously. Each
+//! agent uses its own clock, so only durations are merged.
 //!
 //! ```text
 //!  coordinator                        agent
 //!      │ ◄──────── nonces ────────►    │
 //!      │ ── Begin: the command line ─► │ dials
 //!      │ ◄────────────── Connected ─── │
-//!      │ ── Go, once all are ────────► │ load
+//!      │ ── Go, when all connected ──► │ load
 //!      │ ◄──────── Done: all counts ── │
 //! ```
 
@@ -22,10 +22,10 @@ pub(crate) use agent::agent;
 pub use agent::serve;
 pub(crate) use coordinator::coordinate;
 
-/// What the two sides tell each other.
+/// A message between coordinator and agent.
 #[derive(Serialize, Deserialize)]
 enum Say {
-    /// Words that follow `jindou bench`.
+    /// The arguments after `jindou bench`.
     Begin(Vec<String>),
     Connected,
     Go,
@@ -33,12 +33,12 @@ enum Say {
     Failed(String),
 }
 
-/// How a generator fared.
+/// CPU usage and saturation of one generator.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Generator {
-    /// Where it was reached.
+    /// The agent's address.
     pub(crate) name: String,
     pub(crate) cores: f64,
-    /// Why it may be what bounds the result.
+    /// The reason this generator may be the bottleneck.
     pub(crate) limit: Option<String>,
 }

@@ -6,11 +6,12 @@ use clap::Args;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AgentArgs {
-    /// Where coordinators connect
+    /// Address to listen on for coordinators
     #[arg(long, default_value = "127.0.0.1:5400", value_name = "HOST:PORT")]
     pub(crate) listen: String,
 
-    /// File with a secret of 16 bytes or more: who knows it can have this machine put load on any server
+    /// File with a shared secret of at least 16 bytes; it authorizes load from this machine against
+    /// any server
     #[arg(long, value_name = "FILE")]
     pub(crate) secret: PathBuf,
 }

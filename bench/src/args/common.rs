@@ -9,26 +9,27 @@ use clap::Args;
 use super::values::{Addresses, Cpus, Target, duration, positive};
 use crate::socket::Authority;
 
-/// Where clients connect by default.
+/// Default client endpoint.
 const TARGET: &str = "tcp://127.0.0.1:5100";
-/// The HTTP API by default.
+/// Default HTTP API URL.
 pub(super) const HTTP: &str = "http://127.0.0.1:5001";
-/// The metrics by default.
+/// Default metrics URL.
 const METRICS: &str = "http://127.0.0.1:5300/metrics";
 
 /// Options of every workload.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Common {
-    /// Where clients connect: tcp://HOST:PORT or ws://HOST:PORT[/PATH], with TLS tls:// or wss://; of several nodes, as
-    /// tcp://HOST:PORT,HOST:PORT, each in turn. `fanout` knows other servers, too: nats://HOST:PORT, centrifugo://HOST:PORT
+    /// Client endpoint: tcp://HOST:PORT or ws://HOST:PORT[/PATH], or tls:// and wss:// for TLS.
+    /// Several nodes (tcp://HOST:PORT,HOST:PORT) are used round-robin. `fanout` also supports
+    /// nats://HOST:PORT and centrifugo://HOST:PORT
     #[arg(long, default_value = TARGET, value_name = "URL")]
     pub(crate) target: Target,
 
-    /// PEM file of an authority whose certificates are believed, besides those of the system
+    /// PEM file of CA certificates to trust in addition to the system roots
     #[arg(long, value_name = "FILE")]
     pub(crate) ca: Option<Authority>,
 
-    /// Speak JSON-RPC instead of binary frames (unencrypted)
+    /// Use JSON-RPC instead of binary frames (payloads are not encrypted)
     #[arg(long)]
     pub(crate) rpc: bool,
 
@@ -36,131 +37,133 @@ pub(crate) struct Common {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=5), value_name = "N")]
     pub(crate) protocol: u8,
 
-    /// HTTP API of the server: to make groups and users, and to look messages up; of several nodes, as
-    /// http://HOST:PORT,HOST:PORT: `requests` asks all, the others the first [default: http://127.0.0.1:5001]
+    /// HTTP API URL, used to create groups and users and to read history. Given several nodes
+    /// (http://HOST:PORT,HOST:PORT), `requests` uses all and other workloads the first [default:
+    /// http://127.0.0.1:5001]
     #[arg(long, value_name = "URL")]
     http: Option<String>,
 
-    /// Header `token` of HTTP requests
+    /// Value of the `token` header in HTTP requests
     #[arg(long, value_name = "TOKEN")]
     pub(crate) manager_token: Option<String>,
 
-    /// Token of every CONNECT
+    /// Authentication token sent in every CONNECT
     #[arg(long, default_value = "", value_name = "TOKEN")]
     pub(crate) token: String,
 
-    /// Store that token for every user by HTTP first (servers that check tokens need it)
+    /// Register --token for every user first (required if the server authenticates clients)
     #[arg(long)]
     pub(crate) register: bool,
 
-    /// Wait so long for GET /health to answer 200 before anything else
+    /// Wait up to this long for GET /health to return 200 before starting
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) wait: Option<Duration>,
 
-    /// Seed of keys, payloads and arrival times
+    /// Random seed for keys, payloads and arrival times
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(crate) seed: u64,
 
-    /// First part of every uid and channel id
+    /// Prefix of every uid and channel ID
     #[arg(long, default_value = "bench", value_name = "NAME")]
     pub(crate) prefix: String,
 
-    /// Dials under way at a time
+    /// Maximum concurrent connection attempts
     #[arg(long, default_value_t = 64, value_parser = positive, value_name = "N")]
     pub(crate) dials: usize,
 
-    /// Dials of one connection before the run is given up
+    /// Attempts per connection before the run fails
     #[arg(long, default_value_t = 5, value_name = "N")]
     pub(crate) tries: u32,
 
-    /// Local addresses to dial from, in turn: ADDRESS or FIRST-LAST (needed above some 28,000 connections to a node)
+    /// Source addresses, used round-robin: ADDRESS or FIRST-LAST (needed above about 28,000
+    /// connections per node)
     #[arg(long, value_name = "IP")]
     source: Vec<Addresses>,
 
-    /// Every connection sends a PING so often
+    /// PING interval of each connection
     #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
     pub(crate) ping: Duration,
 
-    /// Check key and content of one RECV in so many, per connection; 0: of none
+    /// Verify the key and payload of every Nth RECV per connection; 0 disables
     #[arg(long, default_value_t = 64, value_name = "N")]
     pub(crate) verify: u64,
 
-    /// Look so many acknowledged messages up in the history of their channels when the load is over; 0: none
-    /// [default: 64, where --http is known]
+    /// Number of acknowledged messages to verify in channel history after the run; 0 disables
+    /// [default: 64 if --http is known]
     #[arg(long, value_name = "N")]
     pub(crate) prove: Option<usize>,
 
-    /// Run so often and say how much the figures differ
+    /// Repeat the run N times and report the spread of the results
     #[arg(long, default_value_t = 1, value_parser = positive, value_name = "N")]
     pub(crate) rounds: usize,
 
-    /// Other generators (`jindou bench agent`) that put the load on together, as HOST:PORT,HOST:PORT; they share
-    /// connections, rate and messages, and of `fanout` each has a group of its own
+    /// Agents (`jindou bench agent`) that generate the load, as HOST:PORT,HOST:PORT. Connections,
+    /// rate and messages are divided among them; with `fanout`, each uses its own group
     #[arg(long, value_delimiter = ',', value_name = "AGENTS")]
     pub(crate) agents: Vec<String>,
 
-    /// File with the secret that agents know, too
+    /// File with the secret shared with the agents
     #[arg(long, value_name = "FILE")]
     pub(crate) secret: Option<PathBuf>,
 
-    /// The command line that this was read from
+    /// The original command-line arguments
     #[arg(skip)]
     pub(crate) words: Vec<String>,
 
-    /// Threads of the generator, each with its share of the connections
+    /// Generator threads; connections are divided among them
     #[arg(long, default_value_t = 1, value_parser = positive, value_name = "N")]
     pub(crate) threads: usize,
 
-    /// Processors the generator runs on, as 1 or 0,2-3
+    /// CPUs to pin the generator to, such as 1 or 0,2-3
     #[arg(long, value_name = "CPUS")]
     pub(crate) pin: Option<Cpus>,
 
-    /// Processes of the server, whose CPU time, memory and written bytes are measured
+    /// Server processes to monitor for CPU time, memory and bytes written
     #[arg(long, value_name = "PID")]
     pub(crate) pid: Vec<u32>,
 
-    /// Where the server tells its metrics, for fsyncs, and written bytes without --pid; for `group` and `overload`
-    /// one URL per node, separated by commas
-    /// [default: http://127.0.0.1:5300/metrics, with --pid and where --target is left out]
+    /// Server metrics URL, used for fsync counts and, without --pid, bytes written. For `group` and
+    /// `overload`, one URL per node, separated by commas [default: http://127.0.0.1:5300/metrics
+    /// with --pid and the default --target]
     #[arg(long, value_name = "URL")]
     metrics: Option<String>,
 
-    /// Write the result as JSON, too
+    /// Also write the report as JSON
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
 
-    /// Write the figures as a table for spreadsheets, a line for each round
+    /// Write the results as CSV, one row per round
     #[arg(long, value_name = "FILE")]
     pub(crate) csv: Option<PathBuf>,
 
-    /// Write a page with charts
+    /// Write an HTML report with charts
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
 }
 
 impl Common {
-    /// Where the first node is asked.
+    /// The API URL of the first node.
     pub(crate) fn http(&self) -> &str {
         let all = self.http.as_deref().unwrap_or(HTTP);
         all.split(',').next().unwrap_or(all)
     }
 
-    /// Where each node is asked, the first one with its scheme.
+    /// The API address of each node. Only the first includes the scheme.
     pub(crate) fn all_http(&self) -> impl Iterator<Item = &str> {
         self.http.as_deref().unwrap_or(HTTP).split(',')
     }
 
-    /// Addresses to dial from; none: the system chooses.
+    /// Source addresses. If empty, the kernel chooses.
     pub(crate) fn sources(&self) -> Vec<IpAddr> {
         self.source.iter().flat_map(|addresses| addresses.0.iter().copied()).collect()
     }
 
-    /// Somebody else looks at the server.
+    /// Clears `--pid` and `--metrics`, for generators that do not monitor the server.
     pub(crate) fn look_away(&mut self) {
         (self.pid, self.metrics) = (Vec::new(), None);
     }
 
-    /// Where to ask for metrics, if the server is sure to be the one under load.
+    /// The first metrics URL, if it is known to belong to the server under load.
     pub(crate) fn metrics(&self) -> Option<String> {
         self.all_metrics().next().map(str::to_owned)
     }
@@ -172,7 +175,8 @@ impl Common {
         urls.into_iter().flat_map(|urls| urls.split(','))
     }
 
-    /// Whether the API is sure to be that of the server under load: it was named, or both are where they are by default.
+    /// Whether the API is known to belong to the server under load: `--http` is set, or `--target`
+    /// has its default.
     pub(crate) fn knows_http(&self) -> bool {
         self.http.is_some() || self.target.to_string() == TARGET
     }

@@ -6,15 +6,15 @@ use clap::Args;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CompareArgs {
-    /// Reports that --json has written, the oldest first
+    /// Reports written by --json, oldest first
     #[arg(required = true, num_args = 2.., value_name = "FILE")]
     pub(crate) reports: Vec<PathBuf>,
 
-    /// Write a page with charts
+    /// Write an HTML report with charts
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
 
-    /// Fail when a figure has become worse
+    /// Fail if any metric has regressed
     #[arg(long)]
     pub(crate) strict: bool,
 }

@@ -11,23 +11,23 @@ pub(crate) struct DayArgs {
     #[command(flatten)]
     pub(crate) common: Common,
 
-    /// support, office, live, or a file of your own
+    /// Workload mix: support, office, live, or the path of a TOML file
     #[arg(value_name = "MIX")]
     pub(crate) mix: String,
 
-    /// People do so many times as much as the mix says
+    /// Multiplier for the mix's activity rate
     #[arg(long, default_value_t = 1.0, value_parser = rate, value_name = "N")]
     pub(crate) speed: f64,
 
-    /// Load before measuring
+    /// Warm-up duration
     #[arg(long, default_value = "5s", value_parser = duration, value_name = "TIME")]
     pub(crate) warmup: Duration,
 
-    /// Measuring
+    /// Measurement duration
     #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
     pub(crate) duration: Duration,
 
-    /// After the last send, wait so long for something still missing to arrive
+    /// Timeout for outstanding responses and deliveries after the last send
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub(crate) drain: Duration,
 
@@ -36,7 +36,7 @@ pub(crate) struct DayArgs {
 }
 
 impl DayArgs {
-    /// So many messages a second, of people who do not wait for each other.
+    /// An open loop with Poisson arrivals at `rate` messages per second.
     pub(crate) fn load(&self, size: Sizes, rate: f64) -> Load {
         Load {
             size,

@@ -11,19 +11,19 @@ pub(crate) struct FanoutArgs {
     #[command(flatten)]
     pub(crate) load: Load,
 
-    /// Members online besides the senders
+    /// Online members, not counting senders
     #[arg(short = 'g', long, default_value_t = 1000, value_parser = positive, value_name = "N")]
     pub(crate) members: usize,
 
-    /// Members who send
+    /// Number of senders
     #[arg(long, default_value_t = 1, value_parser = positive, value_name = "N")]
     pub(crate) senders: usize,
 
-    /// Messages in flight, all senders together (closed loop)
+    /// Total messages in flight (closed loop)
     #[arg(short = 'k', long, default_value_t = 1, value_parser = positive, value_name = "N")]
     pub(crate) in_flight: usize,
 
-    /// Channel id; made from prefix and seed when left out
+    /// Channel ID [default: derived from --prefix and --seed]
     #[arg(long, value_name = "ID")]
     pub(crate) channel: Option<String>,
 }

@@ -15,7 +15,7 @@ pub(crate) struct IdleArgs {
     #[arg(short = 'n', long, default_value_t = 10_000, value_parser = positive, value_name = "N")]
     pub(crate) connections: usize,
 
-    /// Keep them open so long
+    /// How long to keep the connections open
     #[arg(long, default_value = "5s", value_parser = duration, value_name = "TIME")]
     pub(crate) hold: Duration,
 }

@@ -1,4 +1,4 @@
-//! Options that workloads with messages share: how they are sent, and what fails them.
+//! Options shared by messaging workloads: pacing and failure criteria.
 
 use std::time::Duration;
 
@@ -9,37 +9,37 @@ use super::values::{Sizes, duration, payload_size, positive, rate};
 /// Options of workloads that send.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Load {
-    /// Payload bytes: N, or several sizes with their shares, as 100:8,2000:2
+    /// Payload bytes: N, or weighted sizes such as 100:8,2000:2
     #[arg(long, default_value = "128", value_name = "N")]
     pub(crate) size: Sizes,
 
-    /// Open loop: so many messages a second in all, on schedule whatever the server does; latency
-    /// counts from the scheduled moment
+    /// Total messages per second, sent on schedule regardless of responses (open loop); latency is
+    /// measured from the scheduled time
     #[arg(long, value_parser = rate, value_name = "N")]
     pub(crate) rate: Option<f64>,
 
-    /// Search for the highest rate at which 99 of 100 messages are acknowledged and delivered within that time, and
-    /// measure there. Begins at --rate, or 1000
+    /// Find the highest rate with p99 acknowledgement and delivery latency within TIME, and measure
+    /// at that rate. The search starts at --rate, or 1000
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) knee: Option<Duration>,
 
-    /// Gaps of the open loop's schedule
+    /// Distribution of inter-arrival times (open loop)
     #[arg(long, value_enum, default_value_t = Arrivals::Uniform, value_name = "KIND")]
     pub(crate) arrivals: Arrivals,
 
-    /// Load before measuring
+    /// Warm-up duration
     #[arg(long, default_value = "3s", value_parser = duration, value_name = "TIME")]
     pub(crate) warmup: Duration,
 
-    /// Measuring
+    /// Measurement duration
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub(crate) duration: Duration,
 
-    /// End measuring after so many sends, warm-up included, if that comes first
+    /// Stop early after N sends, including warm-up
     #[arg(long, value_parser = positive, value_name = "N")]
     pub(crate) messages: Option<usize>,
 
-    /// After the last send, wait so long for something still missing to arrive
+    /// Timeout for outstanding responses and deliveries after the last send
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub(crate) drain: Duration,
 
@@ -51,22 +51,22 @@ pub(crate) struct Load {
     pub(crate) promises: Promises,
 }
 
-/// What fails a run besides lost, doubled and misdelivered messages.
+/// Failure criteria in addition to lost, duplicated and misdelivered messages.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct Promises {
-    /// RECVs that come again because their RECVACK may have been missed are failures, too, and SENDs without SENDACK
+    /// Also fail on retransmitted RECVs and on SENDs without a SENDACK
     #[arg(long)]
     pub(crate) strict: bool,
 
-    /// RECVs may come out of order: WuKongIM v2.2.5 promises none
+    /// Allow out-of-order RECVs (WuKongIM v2.2.5 does not guarantee order)
     #[arg(long)]
     pub(crate) unordered: bool,
 }
 
-/// Options of workloads whose persons send to each other in pairs, in several phases.
+/// Options of multi-phase workloads in which pairs of users exchange messages.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Pairs {
-    /// Persons, in pairs
+    /// Number of users (must be even)
     #[arg(short = 'n', long, default_value_t = 20, value_parser = positive, value_name = "N")]
     pub(crate) connections: usize,
 
@@ -74,15 +74,15 @@ pub(crate) struct Pairs {
     #[arg(long, default_value_t = 128, value_parser = payload_size, value_name = "N")]
     pub(crate) size: usize,
 
-    /// Load before measuring
+    /// Warm-up duration
     #[arg(long, default_value = "3s", value_parser = duration, value_name = "TIME")]
     pub(crate) warmup: Duration,
 
-    /// Measuring, in each phase
+    /// Measurement duration per phase
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub(crate) duration: Duration,
 
-    /// After the last send of a phase, wait so long for something still missing to arrive
+    /// Timeout for outstanding responses and deliveries after each phase
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub(crate) drain: Duration,
 
@@ -90,12 +90,12 @@ pub(crate) struct Pairs {
     pub(crate) promises: Promises,
 }
 
-/// Gaps of an open loop's schedule.
+/// Distribution of inter-arrival times in an open loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Arrivals {
-    /// All the same.
+    /// Constant intervals.
     Uniform,
-    /// Exponentially distributed, as of independent senders.
+    /// Exponentially distributed, modelling independent senders.
     Poisson,
     /// Uniform, released every 20 ms: sends share writes, which keeps high rates cheap.
     Batched,
@@ -104,8 +104,8 @@ pub(crate) enum Arrivals {
 /// When a message stops counting as in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Until {
-    /// When its SENDACK has come.
+    /// When its SENDACK arrives.
     Ack,
-    /// When every receiver has it, too.
+    /// When it is acknowledged and delivered to every receiver.
     Delivered,
 }

@@ -13,23 +13,23 @@ pub(crate) struct ManagerArgs {
     #[command(flatten)]
     pub(crate) pairs: Pairs,
 
-    /// Manager port of the server
+    /// Manager URL
     #[arg(long, default_value = "http://127.0.0.1:5300", value_name = "URL")]
     pub(crate) manager: String,
 
-    /// Who looks at the page
+    /// Manager username
     #[arg(long, default_value = "guest", value_name = "NAME")]
     pub(crate) user: String,
 
-    /// Password of that user
+    /// Manager password
     #[arg(long, default_value = "guest", value_name = "PASSWORD")]
     pub(crate) password: String,
 
-    /// The page is opened so many times a second, on schedule
+    /// Page loads per second
     #[arg(long, default_value_t = 10.0, value_parser = rate, value_name = "N")]
     pub(crate) pages: f64,
 
-    /// Messages a second that all persons together send while the node is busy, on schedule
+    /// Total messages per second in the busy phases
     #[arg(long, default_value_t = 5_000.0, value_parser = rate, value_name = "N")]
     pub(crate) rate: f64,
 }

@@ -11,27 +11,27 @@ pub(crate) struct NeighboursArgs {
     #[command(flatten)]
     pub(crate) pairs: Pairs,
 
-    /// What the neighbour does in the second phase
+    /// The noisy neighbour's workload in the second phase
     #[arg(value_enum)]
     pub(crate) disturbance: Disturbance,
 
-    /// Messages a second of each person (the calm clients), on schedule
+    /// Messages per second of each measured client
     #[arg(long, default_value_t = 5.0, value_parser = rate, value_name = "N")]
     pub(crate) calm_rate: f64,
 
-    /// The disturbance comes so many times a second; when left out once (group) or twice (others)
+    /// Disturbances per second [default: 1 for group, otherwise 2]
     #[arg(long, value_parser = rate, value_name = "N")]
     pub(crate) rate: Option<f64>,
 
-    /// Members online besides the sender (group), new members of each call (members)
+    /// Online members, not counting the sender (group), or new members per request (members)
     #[arg(short = 'g', long, default_value_t = 10_000, value_parser = positive, value_name = "N")]
     pub(crate) members: usize,
 
-    /// Users of each question, the calm clients first (status)
+    /// Users per request, starting with the measured clients (status)
     #[arg(long, default_value_t = 100_000, value_parser = positive, value_name = "N")]
     pub(crate) uids: usize,
 
-    /// Messages stored and then read by each call (history)
+    /// Messages to store and then read in each request (history)
     #[arg(long, default_value_t = 10_000, value_parser = positive, value_name = "N")]
     pub(crate) messages: usize,
 
@@ -41,13 +41,13 @@ pub(crate) struct NeighboursArgs {
 }
 
 impl NeighboursArgs {
-    /// How often the disturbance comes in a second.
+    /// Disturbances per second.
     pub(crate) fn disturbance_rate(&self) -> f64 {
         self.rate.unwrap_or(if self.disturbance == Disturbance::Group { 1.0 } else { 2.0 })
     }
 }
 
-/// What a busy neighbour does.
+/// The noisy neighbour's workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Disturbance {
     /// Messages to a large group whose members are all online
@@ -56,7 +56,7 @@ pub(crate) enum Disturbance {
     Members,
     /// /user/onlinestatus for many users
     Status,
-    /// /channel/messagesync of a long page
+    /// /channel/messagesync with a large page
     History,
 }
 

@@ -11,11 +11,11 @@ pub(crate) struct RequestsArgs {
     #[command(flatten)]
     pub(crate) common: Common,
 
-    /// What is asked
+    /// Route to benchmark
     #[arg(value_enum)]
     pub(crate) route: Route,
 
-    /// Connections, each a thread of the generator
+    /// Number of connections; each uses one thread
     #[arg(short = 'n', long, default_value_t = 16, value_parser = positive, value_name = "N")]
     pub(crate) connections: usize,
 
@@ -27,32 +27,31 @@ pub(crate) struct RequestsArgs {
     #[arg(long, default_value_t = 128, value_parser = payload_size, value_name = "N")]
     pub(crate) size: usize,
 
-    /// Load before measuring
+    /// Warm-up duration
     #[arg(long, default_value = "2s", value_parser = duration, value_name = "TIME")]
     pub(crate) warmup: Duration,
 
-    /// Measuring
+    /// Measurement duration
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub(crate) duration: Duration,
 }
 
-/// Which route of the HTTP API.
+/// An HTTP API route to benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Route {
     /// /conversation/sync, one recent message each
     Sync,
     /// /channel/messagesync, the last 50 of 60
     History,
-    /// /message/send to a person
+    /// /message/send to a user
     Send,
-    /// /message/send, each the first message of two people
+    /// /message/send, each starting a new conversation
     First,
-    /// /message/sync, the oldest 50 of 60 commands that a user has missed
+    /// /message/sync, the oldest 50 of 60 missed command messages
     Commands,
 }
 
 impl Route {
-    /// The path.
     pub(crate) fn words(self) -> &'static str {
         match self {
             Self::Sync => "/conversation/sync",

@@ -90,7 +90,7 @@ pub(crate) struct GroupArgs {
     #[arg(long, value_parser = rate, value_name = "N")]
     pub(crate) rate: Option<f64>,
 
-    /// Messages sent at once, all groups together
+    /// Messages per burst, all groups together
     #[arg(long, default_value_t = 1, value_parser = positive, value_name = "N")]
     pub(crate) burst: usize,
 

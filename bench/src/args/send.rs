@@ -11,7 +11,7 @@ pub(crate) struct SendArgs {
     #[command(flatten)]
     pub(crate) load: Load,
 
-    /// Connections that send, in pairs (1: one that sends and one that receives)
+    /// Sending connections, in pairs (1 means one sender and one receiver)
     #[arg(short = 'n', long, default_value_t = 100, value_parser = positive, value_name = "N")]
     pub(crate) connections: usize,
 
@@ -19,7 +19,7 @@ pub(crate) struct SendArgs {
     #[arg(short = 'k', long, default_value_t = 10, value_parser = positive, value_name = "N")]
     pub(crate) in_flight: usize,
 
-    /// Receivers are offline: each connection sends to a user who never connects
+    /// Send to offline users
     #[arg(long)]
     pub(crate) offline: bool,
 }

@@ -12,11 +12,11 @@ pub(crate) struct StormArgs {
     #[command(flatten)]
     pub(crate) common: Common,
 
-    /// People
+    /// Number of users
     #[arg(short = 'n', long, default_value_t = 1000, value_parser = positive, value_name = "N")]
     pub(crate) connections: usize,
 
-    /// Messages that each of them misses
+    /// Messages that each user misses while offline
     #[arg(long, default_value_t = 5, value_parser = positive, value_name = "N")]
     pub(crate) missed: usize,
 
@@ -24,11 +24,11 @@ pub(crate) struct StormArgs {
     #[arg(long, default_value_t = 128, value_parser = payload_size, value_name = "N")]
     pub(crate) size: usize,
 
-    /// Connections of the back end, which asks for the news of those who have come back
+    /// HTTP connections used to sync the conversations of reconnected users
     #[arg(long, default_value_t = 16, value_parser = positive, value_name = "N")]
     pub(crate) callers: usize,
 
-    /// From the beginning of the storm on, ask so long again when something is missing
+    /// Timeout for retrying incomplete syncs, measured from the start of the storm
     #[arg(long, default_value = "30s", value_parser = duration, value_name = "TIME")]
     pub(crate) patience: Duration,
 }

@@ -11,33 +11,33 @@ pub(crate) struct StreamsArgs {
     #[command(flatten)]
     pub(crate) common: Common,
 
-    /// Answers that are written at the same time, each with a thread of the generator and a reader
+    /// Concurrent streams; each has one writer thread and one reader
     #[arg(short = 'n', long, default_value_t = 20, value_parser = positive, value_name = "N")]
     pub(crate) authors: usize,
 
-    /// Pieces of an answer
+    /// Deltas per stream
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=100_000), value_name = "N")]
     pub(crate) deltas: u64,
 
-    /// From one piece to the next
+    /// Interval between deltas
     #[arg(long, default_value = "50ms", value_parser = duration, value_name = "TIME")]
     pub(crate) every: Duration,
 
-    /// Letters of a piece
+    /// Bytes per delta
     #[arg(long, default_value_t = 8, value_parser = payload_size, value_name = "N")]
     pub(crate) size: usize,
 
-    /// Writing and measuring
+    /// Measurement duration
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub(crate) duration: Duration,
 
-    /// After the last event, wait so long for those that are missing
+    /// Timeout for outstanding events after the last one is sent
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub(crate) drain: Duration,
 }
 
 impl StreamsArgs {
-    /// Calls for one answer: the message, its pieces, the end of the text, the end of the message.
+    /// Requests per stream: the message, its deltas, `stream.close` and `stream.finish`.
     pub(crate) fn steps(&self) -> u64 {
         self.deltas + 3
     }

@@ -6,12 +6,13 @@ use super::{Common, payload_size};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TesterArgs {
-    /// The server under load is the one of --target and --http, whatever a manager says: a node that calls itself by
-    /// another address than --http is refused, unless --http has that one, too
+    /// Load goes only to --target and --http, regardless of the manager's request. A node is
+    /// rejected unless --http lists its address
     #[command(flatten)]
     pub(crate) common: Common,
 
-    /// Where nodes reach this machine; whoever else does can put load on that server, too
+    /// Address to listen on. Requests are unauthenticated: any client that reaches it can start a
+    /// test
     #[arg(long, default_value = "127.0.0.1:9466", value_name = "HOST:PORT")]
     pub(crate) listen: String,
 

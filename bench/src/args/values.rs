@@ -1,4 +1,4 @@
-//! What a value on the command line may be.
+//! Parsers for command-line values.
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use crate::speaker::Speech;
 
-/// Where clients connect.
+/// The client endpoint of the server under load.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Target {
-    /// Only `fanout` knows another than ours.
+    /// Only `fanout` supports NATS and Centrifugo.
     pub(crate) speech: Speech,
-    /// WebSocket, or bare TCP.
+    /// Whether to use WebSocket instead of raw TCP.
     pub(crate) ws: bool,
-    /// Encrypted.
     pub(crate) tls: bool,
     /// `HOST:PORT`, of every node; at least one.
     pub(crate) authorities: Vec<String>,
@@ -69,12 +68,12 @@ impl std::fmt::Display for Target {
     }
 }
 
-/// Payload sizes, each with its share of the messages.
+/// Payload sizes and their weights.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sizes(Vec<(usize, u64)>);
 
 impl Sizes {
-    /// All the same.
+    /// A single size.
     pub(crate) fn one(size: usize) -> Sizes {
         Sizes(vec![(size, 1)])
     }
@@ -83,7 +82,7 @@ impl Sizes {
         self.0.iter().map(|(size, _)| *size)
     }
 
-    /// The place of one of them, by a number that was drawn.
+    /// Maps a random number to the index of a size, by weight.
     pub(crate) fn pick(&self, drawn: u64) -> usize {
         let mut left = drawn % self.0.iter().map(|(_, share)| share).sum::<u64>().max(1);
         let place = self.0.iter().position(|(_, share)| match left.checked_sub(*share) {
@@ -96,7 +95,7 @@ impl Sizes {
         place.unwrap_or(0)
     }
 
-    /// A number where there is one size.
+    /// A number for a single size, otherwise a string.
     pub(crate) fn json(&self) -> serde_json::Value {
         match self.0.as_slice() {
             [(size, _)] => (*size).into(),
@@ -136,11 +135,11 @@ impl std::fmt::Display for Sizes {
     }
 }
 
-/// Local addresses: one, or all from the first to the last.
+/// A source address or an inclusive range of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Addresses(pub(crate) Vec<IpAddr>);
 
-/// More would be a mistake: each is good for thousands of connections.
+/// A larger range is probably a typo: each address supports thousands of connections.
 const ADDRESSES_MAX: u128 = 65_536;
 
 impl FromStr for Addresses {
@@ -167,7 +166,7 @@ impl FromStr for Addresses {
     }
 }
 
-/// A set of processors.
+/// A set of CPUs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cpus(pub(crate) Vec<usize>);
 

@@ -1,5 +1,4 @@
-//! The neighbour that is a back end: large calls of the HTTP API, on schedule: a slow answer does not
-//! hold back the next call while there is a connection left.
+//! A noisy backend: large HTTP API requests in an open loop.
 
 use std::borrow::Cow;
 
@@ -14,27 +13,27 @@ use crate::requests::payload;
 use crate::schedule::Schedule;
 use crate::setup::{api, make_group, spread};
 
-/// Connections that ask, one call under way each.
+/// Each connection has one request in flight.
 const CALLERS: usize = 4;
-/// Connections that store the history, one message under way each.
+/// Connections that populate the history, with one message in flight each.
 const WRITERS: usize = 8;
 
-/// What is asked over and over.
+/// The request to repeat.
 pub(super) struct Question {
     path: &'static str,
     body: Body,
-    /// What an answer holds once for each thing that was asked for; empty: there is no such thing.
+    /// Substring that occurs once per item in a response. If empty, items are not counted.
     item: &'static str,
 }
 
 enum Body {
     /// The same each time.
     Same(String),
-    /// Members that no call has named before.
+    /// New member uids in every request.
     NewMembers { channel: String, count: usize },
 }
 
-/// Waits for the cue and asks on schedule.
+/// Waits for the start signal, then sends requests on schedule.
 pub(super) fn disturb(
     scene: &Scene<'_>,
     cue: &Cue,
@@ -55,13 +54,13 @@ pub(super) fn disturb(
     Ok(Some(Neighbour::Calls(calls.make(&args.common, &write)?)))
 }
 
-/// The channel that the calls are about.
+/// The channel that the requests target.
 fn channel(scene: &Scene<'_>) -> String {
     format!("{}-n{:x}", scene.args.common.prefix, scene.persons.run)
 }
 
 impl Question {
-    /// New members of one group, which grows with each call.
+    /// Adds members to one group, which grows with each request.
     pub(super) fn members(scene: &Scene<'_>) -> anyhow::Result<Question> {
         let channel = channel(scene);
         make_group(&api(&scene.args.common), &channel, &[format!("{channel}-owner")])?;
@@ -69,7 +68,7 @@ impl Question {
         Ok(Question { path: "/channel/subscriber_add", body, item: "" })
     }
 
-    /// Who of many users is online: the calm clients are.
+    /// Queries the online status of many users. Only the measured clients are online.
     pub(super) fn status(scene: &Scene<'_>) -> Question {
         let name = channel(scene);
         let others = (0..).map(|i| format!("{name}-{i}"));
@@ -79,7 +78,7 @@ impl Question {
         Question { path: "/user/onlinestatus", body, item: "\"online\":1" }
     }
 
-    /// The messages of a channel, which are stored first.
+    /// Reads a channel's history, which is populated first.
     pub(super) fn history(scene: &Scene<'_>) -> anyhow::Result<Question> {
         let channel = channel(scene);
         store(scene.args, &channel)?;
@@ -116,7 +115,7 @@ fn store(args: &NeighboursArgs, channel: &str) -> anyhow::Result<()> {
 }
 
 impl Body {
-    /// The body of the call with that number.
+    /// Builds the body of the request with this number.
     fn write(&self, number: u64) -> Cow<'_, str> {
         match self {
             Body::Same(text) => Cow::Borrowed(text),

@@ -1,4 +1,4 @@
-//! The neighbour that is a large group: all members online, a message at a time on schedule.
+//! A noisy group channel: scheduled messages to many online members.
 
 use std::sync::mpsc::TryRecvError;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use crate::run::dial;
 use crate::schedule::{Schedule, Window};
 use crate::setup::{api, make_group, register};
 
-/// How long a cue may lie before it is seen.
+/// How often to check for a signal.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Connects the members, waits for the cue, sends, and stays until the calm clients are done: ten
-/// thousand connections that end would disturb them, too.
+/// Connects the members, waits for the start signal and sends. Stays connected until the measured
+/// clients finish, because mass disconnects would also disturb them.
 pub(super) fn disturb(scene: &Scene<'_>, cue: &Cue) -> anyhow::Result<Option<Neighbour>> {
     let Scene { args, persons } = scene;
     let Persons { profile, clock, run, .. } = persons;
@@ -49,7 +49,7 @@ pub(super) fn disturb(scene: &Scene<'_>, cue: &Cue) -> anyhow::Result<Option<Nei
     };
     let schedule =
         Schedule::new(begin, end, args.disturbance_rate(), Arrivals::Uniform, common.seed);
-    // The calm clients' two phases have this number and the next one.
+    // The measured clients' two phases use `run` and `run + 1`.
     let run = run.wrapping_add(2);
     let window = Window { start: begin, begin, end };
     let mut chat = Chat::new(layout, Pace::Open(schedule), run, window, u64::MAX)?;
@@ -60,7 +60,8 @@ pub(super) fn disturb(scene: &Scene<'_>, cue: &Cue) -> anyhow::Result<Option<Nei
     Ok(Some(Neighbour::Group { counts: Box::new(chat.finish()), tally }))
 }
 
-/// Keeps the members online until there is a cue; `None`: the calm clients are gone.
+/// Keeps the members online until the next signal. Returns `None` once the measured clients have
+/// finished.
 fn hold(engine: &mut Engine<'_>, cue: &Cue) -> anyhow::Result<Option<(u64, u64)>> {
     loop {
         match cue.windows.try_recv() {

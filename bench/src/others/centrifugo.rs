@@ -1,5 +1,5 @@
-//! A client of Centrifugo (its JSON protocol over WebSocket), which lets clients connect, subscribe and publish without a
-//! token.
+//! A Centrifugo client (JSON over WebSocket). The server must allow connecting, subscribing and
+//! publishing without a token.
 
 use std::str;
 
@@ -13,25 +13,25 @@ use crate::client::{Answer, Closed, Profile, SUCCESS, Sink};
 use crate::talk::Talk;
 use crate::wire::Post;
 
-/// Ids of the first two commands. Those of messages are their client seqs above that.
+/// IDs of the first two commands. A publish uses `SUBSCRIBE` plus its client seq.
 const CONNECT: u64 = 1;
 const SUBSCRIBE: u64 = 2;
-/// What stands before the number in the data of a message, and how long the number is.
+/// Prefix and length of the message number in published data.
 const NUMBER: &[u8] = b"\"no\":\"";
 const NUMBER_SIZE: usize = 32;
-/// Reason code for a message that the server did not take.
+/// Reason code reported for a failed publish.
 const REFUSED: u8 = 15;
-/// The largest object, in bytes.
+/// Maximum JSON object size in bytes.
 const OBJECT_SIZE_MAX: usize = 8 << 20;
 
 pub(crate) struct Centrifugo {
     pub(crate) talk: Talk,
-    /// `None` until the connection is one of WebSocket.
+    /// `None` until the WebSocket upgrade completes.
     reader: Option<Reader>,
     key: String,
-    /// Bytes of the transport that are no whole frame yet.
+    /// An incomplete WebSocket frame.
     raw: Vec<u8>,
-    /// Bytes that are no whole object yet.
+    /// An incomplete JSON object.
     held: Vec<u8>,
 }
 
@@ -94,7 +94,7 @@ impl Centrifugo {
         Ok(())
     }
 
-    /// Takes the whole objects of what has come.
+    /// Handles all complete objects and buffers the remainder.
     fn objects(
         &mut self,
         text: &[u8],
@@ -121,7 +121,7 @@ impl Centrifugo {
 }
 
 impl Talk {
-    /// One message of WebSocket. Its mask need not be unguessable here.
+    /// Writes one WebSocket text message. The mask need not be unpredictable here.
     fn say(&mut self, text: &str) {
         let start = message_start(&mut self.out);
         self.out.extend_from_slice(text.as_bytes());
@@ -135,16 +135,16 @@ impl Talk {
         sink: &mut impl Sink,
     ) -> Result<(), Closed> {
         if object == b"{}" {
-            self.say("{}"); // the server asks whether anybody is there
+            self.say("{}"); // reply to the server's ping
             return Ok(());
         }
         if object.starts_with(b"{\"push\":") {
             let place = memmem::find(object, NUMBER).map(|place| place + NUMBER.len());
             let no = place.and_then(|place| object.get(place..place + NUMBER_SIZE));
             let Some(no) = no.and_then(|no| str::from_utf8(no).ok()) else {
-                return Ok(()); // somebody has come or gone
+                return Ok(()); // a join or leave event
             };
-            // Who publishes is told, too, and the others' protocols do not do that.
+            // Unlike the other servers, Centrifugo echoes a message to its publisher.
             let sender = no.get(16..24).and_then(|sender| usize::from_str_radix(sender, 16).ok());
             if sender != Some(self.at) {
                 let says =
@@ -174,14 +174,15 @@ impl Talk {
     }
 }
 
-/// The id of a reply, which begins with it.
+/// Parses the ID at the start of a reply.
 fn id_of(object: &[u8]) -> Option<u64> {
     let rest = object.strip_prefix(b"{\"id\":")?;
     let end = rest.iter().position(|byte| !byte.is_ascii_digit())?;
     str::from_utf8(rest.get(..end)?).ok()?.parse().ok()
 }
 
-/// Where the first JSON object ends, if it is whole. Objects follow each other with or without a line break.
+/// The length of the first JSON object, if complete. Objects may or may not be separated by
+/// newlines.
 fn object_size(bytes: &[u8]) -> Option<usize> {
     let (mut depth, mut place) = (0usize, 0);
     loop {
@@ -195,14 +196,14 @@ fn object_size(bytes: &[u8]) -> Option<usize> {
     }
 }
 
-/// What stands behind the quote that ends a text.
+/// The offset after a string's closing quote.
 fn text_end(bytes: &[u8], mut place: usize) -> Option<usize> {
     loop {
         place += memchr2(b'"', b'\\', bytes.get(place..)?)? + 1;
         if bytes.get(place - 1) == Some(&b'"') {
             return Some(place);
         }
-        place += 1; // what is escaped
+        place += 1; // skip the escaped byte
     }
 }
 

@@ -1,5 +1,5 @@
-//! Clients of other servers, to compare what fan-out costs: everybody subscribes to one channel, and some publish to it. Each
-//! message carries its number, so that the same ledger proves that it has arrived everywhere.
+//! NATS and Centrifugo clients for comparing fan-out cost. All clients subscribe to one channel and
+//! some publish. Each message carries its number, so the same ledger verifies delivery.
 
 mod centrifugo;
 mod nats;

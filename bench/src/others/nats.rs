@@ -1,4 +1,4 @@
-//! A client of NATS (core, text protocol). The server confirms each PUB (`verbose`), which counts as its SENDACK.
+//! A core NATS client. In `verbose` mode the server confirms each PUB, which counts as its SENDACK.
 
 use std::collections::VecDeque;
 use std::str;
@@ -9,18 +9,18 @@ use crate::client::{Answer, Closed, Profile, SUCCESS, Sink};
 use crate::talk::Talk;
 use crate::wire::Post;
 
-/// The longest line, in bytes.
+/// Maximum line length in bytes.
 const LINE_MAX: usize = 64 << 10;
 
 pub(crate) struct Nats {
     pub(crate) talk: Talk,
-    /// Bytes that are no whole message yet.
+    /// An incomplete message.
     held: Vec<u8>,
-    /// What the next `+OK`s are for: messages by their client seq, or something else.
+    /// Commands awaiting `+OK`: the client seq of a PUB, or `None` for other commands.
     unconfirmed: VecDeque<Option<u32>>,
 }
 
-/// What a server says.
+/// A protocol operation sent by the server.
 #[derive(Debug, PartialEq, Eq)]
 enum Said<'a> {
     Info,
@@ -90,7 +90,7 @@ impl Nats {
                 }
             }
             Said::Ping => talk.out.extend_from_slice(b"PONG\r\n"),
-            // The server has taken all that stands before the PING.
+            // The server has processed the CONNECT and SUB before the PING.
             Said::Pong if !talk.is_live => talk.begin(sink),
             Said::Pong => talk.tally.pongs += 1,
             Said::Info if talk.is_live => {}
@@ -107,7 +107,8 @@ impl Nats {
     }
 }
 
-/// The first thing that was said, and what stands behind it; `None`: it is not whole.
+/// Parses the first operation and returns it with the remaining bytes, or `None` if it is
+/// incomplete.
 fn next(bytes: &[u8]) -> Result<Option<(Said<'_>, &[u8])>, Closed> {
     let bad = |what: &str| Closed::Protocol(format!("that is not NATS: {what}"));
     let Some(end) = memmem::find(bytes, b"\r\n") else {

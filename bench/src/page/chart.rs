@@ -1,4 +1,4 @@
-//! Charts of lines as SVG, without a script: axes, a legend, and a label where the pointer is.
+//! SVG line charts with axes, a legend and tooltips. They need no script.
 
 use std::fmt::Write as _;
 
@@ -11,37 +11,37 @@ const LEFT: f64 = 70.0;
 const RIGHT: f64 = 15.0;
 const TOP: f64 = 12.0;
 const BOTTOM: f64 = 34.0;
-/// Classes of colours that the page defines.
+/// Number of colour classes in the stylesheet.
 pub(crate) const COLOURS: usize = 8;
 
-/// A line; it breaks where there is no value.
+/// A data series. Missing values break the line.
 #[derive(Clone, Debug)]
 pub(crate) struct Line {
     pub(crate) name: String,
-    /// Which colour, and whether it is dashed.
+    /// Index of the colour class.
     pub(crate) colour: usize,
     pub(crate) is_dashed: bool,
     pub(crate) points: Vec<(f64, Option<f64>)>,
 }
 
-/// What the axes are.
+/// Axis configuration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Axes {
     pub(crate) x: Across,
     pub(crate) unit: &'static str,
-    /// Each step up is ten times as much.
+    /// Whether the y axis is logarithmic.
     pub(crate) is_logarithmic: bool,
 }
 
-/// What goes from left to right.
+/// The quantity on the x axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Across {
     Seconds,
-    /// Percentiles, of which each nine takes as much room as the one before.
+    /// Percentiles, with equal width for each additional nine.
     Percentiles,
 }
 
-/// The chart; empty without a point.
+/// Renders a chart, or an empty string if there are no points.
 pub(crate) fn chart(title: &str, axes: Axes, lines: &[Line]) -> String {
     let points = || lines.iter().flat_map(|line| &line.points);
     let shown = |value: f64| value.is_finite() && (value > 0.0 || !axes.is_logarithmic);
@@ -131,7 +131,7 @@ pub(crate) fn chart(title: &str, axes: Axes, lines: &[Line]) -> String {
 }
 
 impl Across {
-    /// How far to the right, in units of its own.
+    /// The unscaled x coordinate.
     fn place(self, at: f64) -> f64 {
         match self {
             Across::Seconds => at,

@@ -1,5 +1,5 @@
-//! One self-contained page about one report or several: figures, rates and latencies over time, percentile curves. It
-//! has no script and loads nothing, and what users have written stays text.
+//! Renders one or more reports as a self-contained HTML page: metrics, time series and percentile
+//! curves. The page has no scripts or external resources, and user input is escaped.
 
 mod chart;
 
@@ -12,14 +12,13 @@ use chart::{Across, Axes, Line, chart};
 
 const STYLE: &str = include_str!("page.css");
 
-/// A report and what to call it.
+/// A report and its display name.
 #[derive(Clone, Debug)]
 pub(crate) struct Shown<'a> {
     pub(crate) name: String,
     pub(crate) report: &'a Value,
 }
 
-/// The page.
 pub(crate) fn page(shown: &[Shown<'_>]) -> String {
     let workloads =
         shown.iter().filter_map(|one| one.report.pointer("/settings/workload")?.as_str());
@@ -36,7 +35,7 @@ pub(crate) fn page(shown: &[Shown<'_>]) -> String {
         page.push_str(&verdict(one, shown.len() > 1));
     }
     page.push_str(&figures(shown));
-    // Of a single report each round is a line.
+    // For a single report, plot each round as a line.
     let rounds = match shown {
         [one] => one.report.get("rounds").and_then(Value::as_array),
         _ => None,
@@ -52,7 +51,7 @@ pub(crate) fn page(shown: &[Shown<'_>]) -> String {
     page
 }
 
-/// Text as it stands in HTML, between tags and in quotes.
+/// Escapes a string for HTML content and quoted attributes.
 pub(crate) fn escape(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -151,7 +150,7 @@ fn charts(shown: &[Shown<'_>]) -> String {
     .concat()
 }
 
-/// A field of a report's series, by seconds.
+/// One time series of a report, as (second, value) points.
 fn series(report: &Value, field: &str, scale: f64) -> Vec<(f64, Option<f64>)> {
     let width = report.pointer("/series/interval_s").and_then(Value::as_f64).unwrap_or(1.0);
     let values = report.pointer(&format!("/series/{field}")).and_then(Value::as_array);
@@ -178,7 +177,7 @@ fn settings(shown: &[Shown<'_>]) -> String {
     table + "</table>"
 }
 
-/// A value without the quotes of JSON.
+/// Formats a JSON value without string quotes.
 pub(crate) fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }

@@ -1,4 +1,5 @@
-//! What a run has cost: the server's processes and its disk, and beside them the generator, which has to cost less.
+//! Resource cost of a run: server CPU, memory and disk, and the generator's CPU, which should be
+//! lower.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ pub(crate) struct Costs {
     pub(crate) own: Value,
 }
 
-/// Of what was done between two looks.
+/// Computes the costs between two usage snapshots.
 pub(crate) fn costs(
     common: &Common,
     unit: &Unit,
@@ -69,11 +70,11 @@ fn process(
     (line, json)
 }
 
-/// What the server has written and synced, as far as it is known.
+/// The server's written bytes and fsyncs, where available.
 fn disk(unit: &Unit, elapsed: Duration, before: &Usage, after: &Usage) -> (Option<String>, Value) {
     let (first, last) = (before.asked.disk(), after.asked.disk());
     let since = |first: Option<u64>, last: Option<u64>| Some(last?.saturating_sub(first?));
-    // The kernel knows of all that the processes wrote, also of servers without metrics.
+    // Prefer the kernel's count: it covers all writes and needs no server metrics.
     let written = since(before.written(), after.written()).or(since(first.written, last.written));
     let fsyncs = since(first.fsyncs, last.fsyncs);
     let per = |n: u64| n as f64 / unit.count.max(1) as f64;
@@ -109,7 +110,7 @@ fn generator(unit: &Unit, elapsed: Duration, before: &Usage, after: &Usage) -> (
     (line, json!({ "cpu_us_per_unit": per, "cores": cores, "of_server": of_server }))
 }
 
-/// What the generator took as a share of what all processes of the server took.
+/// The generator's CPU time as a fraction of that of all server processes.
 pub(super) fn share(own: Duration, before: &Usage, after: &Usage) -> Option<f64> {
     let all = |usage: &Usage| usage.cpu.iter().copied().sum::<Option<Duration>>();
     let server = all(after)?.saturating_sub(all(before)?);

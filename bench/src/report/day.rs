@@ -1,11 +1,11 @@
-//! What a day's report has besides that of any messages.
+//! Additional report sections of the `day` workload.
 
 use serde_json::{Map, json};
 
 use super::{Called, Report, table, thousands};
 use crate::counts::Counts;
 
-/// Adds what persons, groups and reads took.
+/// Adds the latencies of direct messages, group messages and reads.
 pub(crate) fn day(mut report: Report, counts: &Counts, reads: &[(&'static str, Called)]) -> Report {
     let [persons, groups] = counts.kinds.each_ref().map(|latency| latency.summary());
     let kinds = [("persons", persons), ("groups", groups)];

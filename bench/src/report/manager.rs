@@ -1,4 +1,4 @@
-//! The report of the manager's first page.
+//! The report of the `manager` workload.
 
 use serde_json::{Map, Value, json};
 
@@ -11,26 +11,26 @@ use crate::counts::Counts;
 use crate::engine::Dialled;
 use crate::latency::Latency;
 
-/// Phases in which persons send alike.
+/// Phases that share one send rate.
 pub(crate) struct Loaded {
     pub(crate) name: &'static str,
-    /// Nobody looks.
+    /// The phase without manager requests.
     pub(crate) alone: Phase,
-    /// What somebody looks at, by name.
+    /// The phases with manager requests, by name.
     pub(crate) visits: Vec<(&'static str, Visit)>,
 }
 
-/// A phase in which somebody looks.
+/// A phase with manager requests.
 pub(crate) struct Visit {
     pub(crate) sends: Phase,
     pub(crate) asked: CallTimes,
 }
 
-/// How long calls took that were made one after another, over and over.
+/// Latencies of a repeated sequence of requests.
 pub(crate) struct CallTimes {
-    /// From the moment they were due to the last answer.
+    /// From the scheduled time to the last response.
     pub(crate) all: Latency,
-    /// Of each call by itself.
+    /// Per request.
     pub(crate) each: Vec<(&'static str, Latency)>,
 }
 
@@ -72,7 +72,7 @@ impl Loaded {
         let mut rows = Vec::new();
         for (name, Visit { asked, .. }) in &self.visits {
             rows.push((*name, asked.all.summary()));
-            // One call is all there is.
+            // A single request needs no breakdown.
             let each = asked.each.iter().filter(|_| asked.each.len() > 1);
             rows.extend(each.map(|(name, latency)| (*name, latency.summary())));
         }
@@ -111,7 +111,7 @@ impl Loaded {
         })
     }
 
-    /// What looking once has cost a process: what it used more than while nobody looked.
+    /// A process's CPU time per visit, above the baseline.
     fn cost_ms(&self, visit: &Visit, place: usize) -> Option<f64> {
         let more = cores(&visit.sends, place)? - cores(&self.alone, place)?;
         let count = visit.asked.all.summary().count.max(1) as f64;
@@ -119,7 +119,7 @@ impl Loaded {
     }
 }
 
-/// How many cores a process has kept busy.
+/// CPU cores used by a process.
 fn cores(phase: &Phase, place: usize) -> Option<f64> {
     let [before, after] =
         [&phase.before, &phase.after].map(|usage| usage.cpu.get(place).copied().flatten());
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
     use crate::process::Usage;
 
-    /// A phase of two seconds that took so much of a process.
+    /// A two-second phase with the given CPU time.
     fn phase(cpu_ms: u64) -> Phase {
         let usage = |ms| Usage { cpu: vec![Some(Duration::from_millis(ms))], ..Usage::default() };
         let counts = Counts::new().unwrap();

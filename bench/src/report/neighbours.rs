@@ -1,4 +1,4 @@
-//! The report of calm clients beside a busy neighbour.
+//! The report of the `neighbours` workload.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::engine::Dialled;
 use crate::latency::{Latency, Summary};
 use crate::process::Usage;
 
-/// What the calm clients have measured.
+/// The results of the measured clients.
 pub(crate) struct Calm {
     pub(crate) dialled: Dialled,
     pub(crate) tally: Tally,
@@ -23,35 +23,35 @@ pub(crate) struct Calm {
     pub(crate) disturbed: Phase,
 }
 
-/// One of their two phases.
+/// The measurements of one phase.
 pub(crate) struct Phase {
     pub(crate) counts: Counts,
-    /// Between the two usages.
+    /// Time between `before` and `after`.
     pub(crate) elapsed: Duration,
     pub(crate) before: Usage,
     pub(crate) after: Usage,
 }
 
-/// What the neighbour did, and how it fared itself.
+/// The noisy neighbour's own results.
 pub(crate) enum Neighbour {
     /// Messages to a group.
     Group { counts: Box<Counts>, tally: Tally },
-    /// Calls of the HTTP API.
+    /// HTTP API requests.
     Calls(Called),
 }
 
-/// Calls of the HTTP API.
+/// Statistics of scheduled HTTP API requests.
 pub(crate) struct Called {
-    /// From the moment a call was due, of those that were answered.
+    /// From the scheduled time, for successful requests.
     pub(crate) latency: Latency,
-    /// How many the schedule had; one that no connection was free for within the phase is not made.
+    /// Scheduled requests, including those skipped because no connection became free in time.
     pub(crate) planned: u64,
-    /// Refused or not answered, with the reason of the first.
+    /// Requests that were rejected or got no response.
     pub(crate) failed: u64,
     pub(crate) why: Option<String>,
-    /// Of the answers' bodies.
+    /// Total size of the response bodies.
     pub(crate) bytes: u64,
-    /// Users or messages in the answers.
+    /// Users or messages in the responses.
     pub(crate) items: u64,
 }
 
@@ -61,7 +61,7 @@ impl Called {
         Ok(Called { latency, planned: 0, failed: 0, why: None, bytes: 0, items: 0 })
     }
 
-    /// Adds those of another connection.
+    /// Merges the statistics of another connection.
     pub(crate) fn merge(&mut self, other: Called) -> anyhow::Result<()> {
         self.latency.merge(&other.latency)?;
         self.planned += other.planned;
@@ -127,7 +127,7 @@ pub(crate) fn neighbours(
     Ok(Report { lines, json, failures })
 }
 
-/// Disturbed against quiet, of each figure of a row.
+/// The ratio of disturbed to quiet latency for each percentile.
 fn ratios(quiet: &Summary, disturbed: &Summary) -> [f64; 5] {
     let figures = |s: &Summary| [s.p50, s.p90, s.p99, s.p999, s.max];
     let mut ratios = figures(disturbed).map(|ns| ns as f64);
@@ -137,7 +137,7 @@ fn ratios(quiet: &Summary, disturbed: &Summary) -> [f64; 5] {
     ratios
 }
 
-/// What a phase cost the server, as lines, and all of the phase as JSON.
+/// Appends a phase's server costs to `lines` and returns its JSON.
 fn phase(
     args: &NeighboursArgs,
     unit: &'static str,
@@ -167,7 +167,7 @@ fn own_cores(phase: &Phase) -> f64 {
     own.as_secs_f64() / phase.elapsed.as_secs_f64().max(1e-9)
 }
 
-/// How the disturbance itself went.
+/// The report section on the disturbance itself.
 struct Fared {
     rows: Vec<(&'static str, Summary)>,
     line: String,

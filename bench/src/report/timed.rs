@@ -1,4 +1,4 @@
-//! The report of a workload that is told by its latencies: what it did, how long that took, what it cost.
+//! A generic report for latency-oriented workloads: summary, latencies and costs.
 
 use std::time::Duration;
 
@@ -9,18 +9,18 @@ use crate::args::Common;
 use crate::latency::Summary;
 use crate::process::Usage;
 
-/// What such a workload has measured.
+/// The input of such a report.
 pub(crate) struct Timed {
-    /// What was done, then what came of it.
+    /// Title and result lines.
     pub(crate) lines: Vec<String>,
-    /// By their names in the table and in the JSON.
+    /// Keyed by the name used in the table and in JSON.
     pub(crate) latencies: Vec<(&'static str, Summary)>,
     pub(crate) unit: Unit,
-    /// Between the two usages.
+    /// Time between `before` and `after`.
     pub(crate) elapsed: Duration,
     pub(crate) before: Usage,
     pub(crate) after: Usage,
-    /// More of the JSON, settings among it.
+    /// Additional JSON fields, including the settings.
     pub(crate) json: Value,
     pub(crate) failures: Vec<String>,
 }

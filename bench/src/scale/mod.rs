@@ -71,7 +71,7 @@ fn join<T>(thread: ScopedJoinHandle<'_, T>) -> anyhow::Result<T> {
     thread.join().map_err(|_| anyhow::anyhow!("a thread panicked"))
 }
 
-/// One line for each fault that occurred.
+/// One line for each kind of violation that occurred.
 fn failures(faults: &[(u64, &str)]) -> Vec<String> {
     let found = faults.iter().filter(|(count, _)| *count > 0);
     found.map(|(count, fault)| format!("{} {fault}", thousands(*count))).collect()

@@ -72,7 +72,7 @@ impl fmt::Display for Outcomes {
     }
 }
 
-/// What the senders of a run observed.
+/// The observations of a run's senders.
 #[derive(Default)]
 pub(super) struct Log {
     /// By index. Senders take turns, so the index also identifies the sender.

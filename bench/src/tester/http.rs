@@ -1,4 +1,4 @@
-//! As much of an HTTP server as a tester needs: small bodies of JSON, a connection for each call.
+//! A minimal HTTP server for the tester: small JSON bodies, one request per connection.
 
 use std::io::Write as _;
 use std::net::{TcpListener, TcpStream};
@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// Calls at the same time; others wait for their turn.
+/// Further connections wait in the accept queue.
 const CALLS_MAX: usize = 4;
-/// Bytes of a request.
+/// In bytes.
 const REQUEST_SIZE_MAX: usize = 1 << 20;
 const HEADERS_MAX: usize = 64;
-/// How long a request may take to come.
+/// Timeout for reading a whole request.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
-/// Until a connection is tried again that could not be had: the load may have taken all files.
+/// Backoff after a failed `accept`: the load may have exhausted the file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(super) struct Request {
     /// Without the query.
     pub(super) path: String,
     pub(super) host: String,
-    /// A browser sends it for a page.
+    /// Whether the request has an `Origin` header.
     pub(super) is_from_page: bool,
     pub(super) body: Vec<u8>,
 }
@@ -32,7 +32,7 @@ pub(super) struct Answer {
     pub(super) body: Value,
 }
 
-/// Answers until the process ends.
+/// Serves until the process exits.
 pub(super) fn serve(
     listener: &TcpListener,
     answer: &(dyn Fn(&Request) -> Answer + Sync),
@@ -66,12 +66,12 @@ fn attend(mut socket: TcpStream, answer: &dyn Fn(&Request) -> Answer) {
         if status == 200 { "OK" } else { "Refused" },
         body.len()
     );
-    // Who is gone needs no answer.
+    // The client may have disconnected.
     let _ = socket.set_write_timeout(Some(REQUEST_TIME_MAX));
     let _ = socket.write_all((head + &body).as_bytes());
 }
 
-/// An error is the status of the answer, if there is somebody to hear it.
+/// Reads one request. The error is the response status, or `None` if the connection failed.
 fn receive(socket: &mut TcpStream) -> Result<Request, Option<u16>> {
     let began = Instant::now();
     let (mut received, mut buffer) = (Vec::new(), [0; 16 << 10]);
@@ -95,7 +95,7 @@ fn receive(socket: &mut TcpStream) -> Result<Request, Option<u16>> {
     }
 }
 
-/// The request, once it is whole. An error is a status.
+/// Parses a request once it is complete. The error is the response status.
 fn parse(received: &[u8]) -> Result<Option<Request>, u16> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Request::new(&mut headers);

@@ -1,4 +1,4 @@
-//! One load, from the task to figures that change while it goes on.
+//! Runs one stress test and publishes its live statistics.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,14 +14,14 @@ use crate::latency::Latency;
 use crate::run::{Cues, chat};
 use crate::setup::{api, make_group, run_number};
 
-/// A test that nobody stops ends after so long.
+/// A test stops automatically after this time.
 const LONGEST: Duration = Duration::from_hours(24);
-/// How long to wait for what is missing when it has been stopped.
+/// Timeout for outstanding messages after a stop.
 const DRAIN: Duration = Duration::from_secs(2);
-/// How often figures change, ns.
+/// In ns.
 const EVERY: u64 = 1_000_000_000;
 
-/// A load that is under way, or has been.
+/// A running or finished test.
 pub(super) struct Running {
     pub(super) task: Task,
     /// Payload bytes of each message.
@@ -34,13 +34,14 @@ pub(super) struct Running {
 #[derive(Default)]
 struct State {
     stats: Stats,
-    /// When the figures were taken, ns.
+    /// Time of the last statistics update, in ns.
     at: u64,
     ended: Option<Instant>,
     failure: Option<String>,
 }
 
-/// Figures in v2's names: latencies in ms, durations in s. Those of the slowest of a hundred are ours.
+/// Statistics with WuKongIM's field names: latencies in ms, durations in s. The p99 fields are
+/// extensions.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(super) struct Stats {
     online: u64,
@@ -69,7 +70,7 @@ pub(super) struct Stats {
 }
 
 impl Running {
-    /// Begins, on a thread of its own.
+    /// Starts the test on a new thread.
     pub(super) fn start(args: &TesterArgs, task: Task) -> anyhow::Result<Arc<Running>> {
         task.check()?;
         let offline = u64::try_from(task.online)?;
@@ -81,7 +82,7 @@ impl Running {
             is_stopped: AtomicBool::new(false),
             state: Mutex::new(State { stats, ..State::default() }),
         });
-        // The messages stand in nobody's history that matters, and no process of the server is here.
+        // A tester neither verifies history nor monitors server processes.
         let mut common = args.common.clone();
         common.look_away();
         common.prove = Some(0);
@@ -129,14 +130,14 @@ impl Running {
         let cues = Cues { goes_on: &goes_on, heed: Some(&heed), ..Cues::NONE };
         match chat(common, &load, vec![layout], vec![Vec::new()], Until::Ack, &cues) {
             Ok(measured) => self.look(&measured.counts, u64::MAX),
-            // Not all were connected.
+            // Stopped while connecting.
             Err(_) if self.is_stopped() => {}
             Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    /// Takes figures if they are due.
+    /// Updates the statistics if the interval has elapsed.
     fn look(&self, counts: &Counts, now: u64) {
         let mut state = self.state();
         if now >= state.at.saturating_add(EVERY) {
@@ -208,7 +209,7 @@ impl Running {
         self.state().ended.is_some()
     }
 
-    /// Why it could not go on.
+    /// The error that ended the test, if any.
     pub(super) fn failure(&self) -> Option<String> {
         self.state().failure.clone()
     }
@@ -246,13 +247,13 @@ impl Times {
             shortest: ms(shortest),
             mean: ms(crate::engine::nanos(mean)),
             longest: ms(summary.max),
-            // Two digits are enough for people.
+            // Round to two decimals for display.
             p99: (summary.p99 as f64 / 1e4).round() / 100.0,
         }
     }
 }
 
-/// As `1h2m3s`.
+/// Formats a duration such as `1h2m3s`.
 fn in_words(seconds: u64) -> String {
     match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
         (0, 0, s) => format!("{s}s"),

@@ -1,18 +1,18 @@
-//! How the machine is on which a tester runs.
+//! CPU and memory statistics of the tester's host.
 
 use std::fs;
 use std::sync::{Mutex, PoisonError};
 
 use serde::Serialize;
 
-/// Remembers how busy the processors were, for the next look.
+/// Retains the previous CPU sample to compute utilization.
 #[derive(Default)]
 pub(super) struct Machine {
-    /// Ticks of all processors: all, and those with nothing to do.
+    /// Total and idle ticks of all CPUs.
     last: Mutex<(u64, u64)>,
 }
 
-/// In v2's names. Sizes in bytes.
+/// Uses WuKongIM's field names. Sizes are in bytes.
 #[derive(Debug, Serialize)]
 pub(super) struct Figures {
     cpu_percent: f64,
@@ -54,13 +54,12 @@ impl Machine {
     }
 }
 
-/// What it is, in a few words.
+/// A short hardware description.
 pub(super) fn describe() -> String {
     let (total, _) = memory(&fs::read_to_string("/proc/meminfo").unwrap_or_default());
     format!("{} CPU, {}", cores(), gigabytes(total))
 }
 
-/// What others call it.
 pub(super) fn name() -> String {
     let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     Some(name.trim()).filter(|name| !name.is_empty()).unwrap_or("tester").to_owned()
@@ -74,7 +73,7 @@ fn gigabytes(size: u64) -> String {
     format!("{:.1} GB", size as f64 / 1e9)
 }
 
-/// All ticks of the first line of /proc/stat, and those in which there was nothing to do, or only to wait for a disk.
+/// Total ticks and idle plus iowait ticks from the first line of `/proc/stat`.
 fn ticks(stat: &str) -> (u64, u64) {
     let line = stat.lines().next().unwrap_or_default();
     let numbers: Vec<u64> =
@@ -82,7 +81,7 @@ fn ticks(stat: &str) -> (u64, u64) {
     (numbers.iter().sum(), numbers.iter().skip(3).take(2).sum())
 }
 
-/// Bytes in all, and those that a program could have.
+/// Total and available memory in bytes.
 fn memory(info: &str) -> (u64, u64) {
     let of = |name: &str| {
         let line = info.lines().find_map(|line| line.strip_prefix(name));

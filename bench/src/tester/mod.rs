@@ -1,16 +1,16 @@
-//! A tester: puts the load on that somebody asks for on the stress test page of a server's manager. The server asks over
-//! HTTP, as WuKongIM v2.2.5 asks its testers:
+//! The tester: generates the load requested on a manager's stress test page, using WuKongIM
+//! v2.2.5's tester API.
 //!
 //! ```text
-//!  POST /v1/exchange {"server":URL} ─► {"id":NAME}   it is told who asks
-//!  GET  /v1/systemInfo              ─► how this machine is, and what it does
+//!  POST /v1/exchange {"server":URL} ─► {"id":NAME}   handshake
+//!  GET  /v1/systemInfo              ─► host and task status
 //!  POST /v1/stress/start TASK       ─► {}
-//!  GET  /v1/stress/report           ─► figures so far
+//!  GET  /v1/stress/report           ─► current statistics
 //!  POST /v1/stress/stop             ─► {}
 //! ```
 //!
-//! Nobody proves who he is. So the server under load is the one that the command line names, and nothing that comes over
-//! HTTP can name another.
+//! Requests are unauthenticated, so the target is fixed on the command line and no request can
+//! change it.
 
 mod http;
 mod load;
@@ -31,27 +31,27 @@ use load::{Running, Stats};
 use machine::Machine;
 use task::Task;
 
-/// Whether a tester is of use, in v2's numbers.
+/// WuKongIM's tester status codes.
 const READY: u8 = 1;
 const BUSY: u8 = 2;
 const BROKEN: u8 = 3;
 
 struct Tester {
     args: TesterArgs,
-    /// What managers call this tester; the same after a restart.
+    /// The tester's ID, stable across restarts.
     no: String,
     machine: Machine,
-    /// The last load, which may be under way.
+    /// The current or most recent test.
     last: Mutex<Option<Arc<Running>>>,
 }
 
-/// What POST /v1/exchange says.
+/// The request body of POST /v1/exchange.
 #[derive(Deserialize)]
 struct Exchange {
     server: String,
 }
 
-/// What GET /v1/systemInfo tells.
+/// The response body of GET /v1/systemInfo.
 #[derive(Serialize)]
 struct Info<'a> {
     no: &'a str,
@@ -65,7 +65,7 @@ struct Info<'a> {
     task_duration_desc: String,
 }
 
-/// Listens until the process ends.
+/// Listens until the process exits.
 pub(crate) fn tester(args: TesterArgs) -> anyhow::Result<()> {
     let listener =
         TcpListener::bind(&args.listen).with_context(|| format!("listen on {}", args.listen))?;
@@ -73,10 +73,10 @@ pub(crate) fn tester(args: TesterArgs) -> anyhow::Result<()> {
     answer(&listener, args)
 }
 
-/// Does the same on a listener, with the words that follow `jindou bench`.
+/// Runs a tester on `listener`, with the arguments after `jindou bench`.
 ///
 /// # Errors
-/// The words are not those of a tester, or the listener is of no use.
+/// The arguments are not a valid `tester` command, or the listener fails.
 pub fn serve(listener: &TcpListener, words: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     match understand(words).map_err(anyhow::Error::msg)? {
         Command::Tester(args) => answer(listener, args),
@@ -100,7 +100,7 @@ fn answer(listener: &TcpListener, args: TesterArgs) -> anyhow::Result<()> {
 
 impl Tester {
     fn answer(&self, request: &Request) -> anyhow::Result<Answer> {
-        // A page that somebody has open may reach what listens on loopback, and never asks for this.
+        // Prevent cross-site requests: any web page can reach a loopback listener.
         ensure!(!request.is_from_page, "pages of browsers can't ask a tester");
         let body = match (request.method.as_str(), request.path.as_str()) {
             ("POST", "/v1/exchange") => self.meet(&read(&request.body)?)?,
@@ -118,7 +118,7 @@ impl Tester {
         Ok(Answer { status: 200, body })
     }
 
-    /// A server asks who this is.
+    /// Checks that the calling server is the configured target and returns the tester's ID.
     fn meet(&self, asked: &Exchange) -> anyhow::Result<Value> {
         let common = &self.args.common;
         let is_it = common.all_http().any(|known| authority(known) == authority(&asked.server));
@@ -134,7 +134,7 @@ impl Tester {
         Ok(json!({ "id": self.no }))
     }
 
-    /// `host`: by which the server reached this machine.
+    /// `host` is the request's `Host` header.
     fn info(&self, host: &str) -> Info<'_> {
         let last = self.last();
         let failure = last.as_ref().and_then(|running| running.failure());
@@ -184,7 +184,7 @@ fn read<'a, T: Deserialize<'a>>(body: &'a [u8]) -> anyhow::Result<T> {
     serde_json::from_slice(body).context("the body is not what was expected")
 }
 
-/// Host and port of an address, whatever stands around them.
+/// Extracts the host and port from a URL.
 fn authority(url: &str) -> &str {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     rest.split('/').next().unwrap_or(rest)

@@ -1,4 +1,4 @@
-//! What a manager asks for: people online, groups and pairs of them, and how often each of these chats has a message.
+//! A stress test definition from the manager: online users, groups, pairs and their message rates.
 
 use anyhow::{Context, ensure};
 use rand_chacha::ChaCha8Rng;
@@ -8,27 +8,27 @@ use serde::{Deserialize, Serialize};
 use crate::args::Sizes;
 use crate::layout::{Channel, Layout, Members, Routes};
 
-/// People online. A machine has ports for fewer, unless --source gives it more addresses.
+/// Maximum online users. Reaching it requires additional `--source` addresses for enough ports.
 const ONLINE_MAX: usize = 200_000;
 /// Groups and pairs.
 const CHATS_MAX: usize = 100_000;
-/// Members of all groups together, each counted once for each of its groups.
+/// Total group memberships.
 const MEMBERS_MAX: usize = 10_000_000;
-/// Messages a second, in all. One thread sends a few hundred thousand.
+/// Total messages per second. One thread can send a few hundred thousand.
 const RATE_MAX: f64 = 1_000_000.0;
-/// Messages after which the chats come in the same order again: at least, and about at most.
+/// Minimum and approximate maximum number of messages before the sequence of chats repeats.
 const DECK_MIN: usize = 20_000;
 const DECK_MAX: usize = 1_000_000;
 
-/// A task, in v2's names. What is missing is 0, as for Go.
+/// A task, with WuKongIM's field names. Missing fields default to zero, as in Go.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Task {
-    /// People online.
+    /// Online users.
     pub(super) online: usize,
     channels: Option<Vec<Groups>>,
     p2p: Option<Pairs>,
-    /// First part of their uids, and of the groups' ids.
+    /// Prefixes of uids and group IDs.
     pub(super) user_prefix: String,
     pub(super) channel_prefix: String,
 }
@@ -37,12 +37,12 @@ pub(super) struct Task {
 #[serde(default)]
 struct Groups {
     count: usize,
-    /// 2.
+    /// Channel type. Only groups (2) are supported.
     #[serde(rename = "type")]
     kind: u8,
-    /// The members of each.
+    /// Members per group.
     subscriber: Option<Subscribers>,
-    /// Messages a minute, of each.
+    /// Messages per minute per group.
     msg_rate: u32,
 }
 
@@ -50,20 +50,20 @@ struct Groups {
 #[serde(default)]
 struct Subscribers {
     count: usize,
-    /// How many of them are online.
+    /// Online members.
     online: usize,
 }
 
-/// People who write to each other.
+/// Pairs of users that exchange direct messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Pairs {
     count: usize,
-    /// Messages a minute, of each.
+    /// Messages per minute per pair.
     msg_rate: u32,
 }
 
-/// A group that has to be made.
+/// A group channel to create.
 pub(super) struct Group<'a> {
     pub(super) id: &'a str,
     pub(super) uids: Vec<String>,
@@ -84,7 +84,7 @@ impl Task {
         self.p2p.unwrap_or_default()
     }
 
-    /// Refuses what makes no sense, or more than a tester can do.
+    /// Rejects inconsistent tasks and those above the tester's limits.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         ensure!((1..=ONLINE_MAX).contains(&self.online), "online has to be from 1 to {ONLINE_MAX}");
         let pairs = self.pairs();
@@ -108,7 +108,7 @@ impl Task {
         Ok(())
     }
 
-    /// How many chats have how many messages a minute.
+    /// The count and per-minute message rate of each active kind of chat.
     fn rates(&self) -> impl Iterator<Item = (usize, u32)> {
         let pairs = self.pairs();
         let groups = self.groups().iter().map(|group| (group.count, group.msg_rate));
@@ -117,12 +117,12 @@ impl Task {
             .filter(|(count, rate)| *count > 0 && *rate > 0)
     }
 
-    /// Messages a second, in all.
+    /// Total messages per second.
     pub(super) fn rate(&self) -> f64 {
         self.rates().map(|(count, rate)| count as f64 * f64::from(rate)).sum::<f64>() / 60.0
     }
 
-    /// Who is there and who writes to whom. `people` and `groups`: first parts of their names.
+    /// Generates users, channels and routes. `users` and `groups` are their name prefixes.
     pub(super) fn layout(&self, people: &str, groups: &str, size: usize) -> anyhow::Result<Layout> {
         let uids: Vec<String> = (0..self.online).map(|i| format!("{people}-{i}")).collect();
         let mut channels: Vec<Channel> =
@@ -132,7 +132,7 @@ impl Task {
         for (kind, group) in self.groups().iter().enumerate() {
             let online = group.members().online;
             for place in 0..group.count {
-                // Members follow each other, from another one on in each group.
+                // Members are consecutive users, starting at a different offset in each group.
                 let first = place * self.online / group.count;
                 let mut members: Vec<usize> =
                     (first..first + online).map(|member| member % self.online).collect();
@@ -145,7 +145,7 @@ impl Task {
         }
         let pairs = self.pairs();
         for pair in 0..pairs.count {
-            // A circle, in which people know their next one first, then the next but one.
+            // Users form a ring and are paired at increasing distances.
             let distance = 1 + (pair / self.online) % (self.online - 1).max(1);
             let one = pair % self.online;
             deck.add(pairs.msg_rate, Writers::Pair(one, (one + distance) % self.online), &mut dice);
@@ -170,7 +170,7 @@ impl Task {
         Ok(Layout { uids, senders: self.online, channels, routes, sizes: Sizes::one(size) })
     }
 
-    /// The groups of a layout with all their members, those who are away, too.
+    /// The layout's groups with all members, including offline ones.
     pub(super) fn made<'a>(
         &self,
         layout: &'a Layout,
@@ -192,18 +192,18 @@ impl Task {
     }
 }
 
-/// Who writes to a chat.
+/// The senders of a chat.
 #[derive(Clone, Copy)]
 enum Writers {
-    /// Both of two.
+    /// Either of two users.
     Pair(usize, usize),
-    /// Members of the channel with that number.
+    /// Members of the channel with this index.
     Group(usize),
 }
 
-/// Chats, each as often as its share of the messages wants it.
+/// A list in which each chat occurs in proportion to its message rate.
 struct Deck {
-    /// So many messages a minute give one card.
+    /// Messages per minute that one entry represents.
     unit: u32,
     cards: Vec<Writers>,
 }
@@ -220,13 +220,13 @@ impl Deck {
     }
 
     fn add(&mut self, rate: u32, writers: Writers, dice: &mut ChaCha8Rng) {
-        // Where the unit is too coarse for all rates, a card for the rest is drawn.
+        // Round randomly if the rate is not a multiple of the unit.
         let has_more = dice.next_u32() % self.unit < rate % self.unit;
         let count = usize::try_from(rate / self.unit).unwrap_or(0) + usize::from(has_more);
         self.cards.extend(std::iter::repeat_n(writers, count));
     }
 
-    /// Several times all cards, in any order.
+    /// Repeats the entries up to the minimum length and shuffles them.
     fn shuffled(mut self, dice: &mut ChaCha8Rng) -> Vec<Writers> {
         let times = DECK_MIN.div_ceil(self.cards.len().max(1));
         self.cards = self.cards.repeat(times);
@@ -241,7 +241,6 @@ fn greatest_divisor(one: u32, other: u32) -> u32 {
     if other == 0 { one } else { greatest_divisor(other, one % other) }
 }
 
-/// A number below `count`.
 fn draw(dice: &mut ChaCha8Rng, count: usize) -> usize {
     let count = u64::try_from(count.max(1)).unwrap_or(1);
     usize::try_from(dice.next_u64() % count).unwrap_or(0)
@@ -281,7 +280,7 @@ mod tests {
             assert_eq!(receivers, channel.receivers as usize);
             *found.entry(if channel.kind() == 1 { "pairs" } else { &channel.id }).or_default() += 1;
         }
-        // In units of 30 a minute: 3 groups with one card, one with three, 50 pairs with two.
+        // In units of 30 per minute: 3 groups with one entry, one with three, 50 pairs with two.
         let rounds = order.len() / 106;
         let wanted = [("g-0-0", 1), ("g-0-1", 1), ("g-0-2", 1), ("g-1-0", 3), ("pairs", 100)];
         assert_eq!(found, wanted.map(|(name, cards)| (name, cards * rounds)).into());

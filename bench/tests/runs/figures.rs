@@ -1,4 +1,4 @@
-//! What a run tells: latencies, their noise, the knee, files.
+//! Reported latencies, noise, knee search and output files.
 
 use std::ffi::OsString;
 
@@ -31,14 +31,14 @@ fn rounds_have_their_noise_beside_each_figure() {
         rates,
         [&spread["low"], &spread["median"], &spread["high"]].map(|n| n.as_f64().unwrap())
     );
-    // The report is that of the middle round.
+    // The detailed report is that of the median round.
     assert_eq!(json["acked_per_s"], spread["median"]);
 }
 
 #[test]
 fn the_knee_of_a_slow_server_is_found() {
     let server = StandIn::start(Fault::Slow);
-    // Two connections that answer 50 times a second each at most.
+    // Each of the two connections handles at most 50 sends per second.
     let line =
         "send --target TCP -n 2 --knee 100ms --rate 50 --warmup 0s --duration 300ms --prove 0";
     let (verdict, json) = bench(&server, line);
@@ -71,7 +71,7 @@ fn a_run_leaves_a_page_a_table_and_what_others_are_compared_with() {
     assert_eq!(table.lines().count(), 4, "{table}");
     assert!(table.starts_with("round,acked (/s),"), "{table}");
 
-    // The same run with rates that were hardly noisy, and with others that were a thousandth.
+    // Two low-noise variants of the report whose rates differ by a factor of 1,000.
     for (name, factor) in [("a.json", 1_000.0), ("b.json", 1.0)] {
         let mut report = json.clone();
         for (round, rate) in

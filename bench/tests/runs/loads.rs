@@ -1,4 +1,4 @@
-//! Each load does what it says.
+//! End-to-end tests of each workload.
 
 use serde_json::Value;
 
@@ -76,7 +76,7 @@ fn a_day_has_messages_groups_and_reads() {
     let (verdict, json) = bench(&server, &line);
     assert_eq!(verdict, Ok(()), "{json:#}");
     let count = |pointer: &str| json.pointer(pointer).unwrap().as_u64().unwrap();
-    // 200 things a second: 80 messages to persons, 80 to groups, 20 reads of each kind.
+    // 200 actions per second: 80 direct messages, 80 group messages, 20 reads of each kind.
     for (pointer, wanted, slack) in [
         ("/persons/sendack/count", 160, 60),
         ("/groups/sendack/count", 160, 60),
@@ -99,7 +99,7 @@ fn everybody_comes_back_and_gets_what_was_missed() {
     for what in ["connack", "synced"] {
         assert_eq!(json[what]["count"], 60, "{what}: {json:#}");
     }
-    // Nobody is up to date before being connected.
+    // A sync cannot complete before its user has connected.
     assert!(json["synced"]["max_us"].as_f64() >= json["connack"]["p50_us"].as_f64());
     let server = StandIn::start(Fault::ForgetSome);
     let (verdict, json) = bench(&server, line);
@@ -117,7 +117,7 @@ fn streams_are_read_along_and_stand_in_the_history() {
         let server = StandIn::start(Fault::None);
         let (verdict, json) = bench(&server, &format!("streams --target {wire} {words}"));
         assert_eq!(verdict, Ok(()), "{json:#}");
-        // Each answer has four pieces and two ends.
+        // Each stream has four deltas and two closing events.
         let events = json["events"].as_u64().unwrap();
         assert!(events >= 18 && events.is_multiple_of(6), "{json:#}");
         assert_eq!(json["event"]["count"], events);

@@ -1,4 +1,4 @@
-//! The generator against a stand-in server that keeps or breaks its promises.
+//! Tests the generator against a mock server with injected faults.
 
 #![expect(
     clippy::unwrap_used,
@@ -27,7 +27,7 @@ use serde_json::Value;
 use socket2::{Domain, Socket, Type};
 use standin::StandIn;
 
-/// A port that is taken and where nobody listens.
+/// A port that is bound but not listening.
 struct Closed(Socket);
 
 impl Closed {
@@ -50,7 +50,7 @@ impl Closed {
     }
 }
 
-/// Waits until something is the case.
+/// Polls until the condition holds.
 fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     let until = Instant::now() + Duration::from_secs(60);
     while !is_so() {
@@ -59,12 +59,12 @@ fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// Runs a line of arguments and gives the verdict and the JSON report.
+/// Runs a command line and returns its result and JSON report.
 fn bench(server: &StandIn, line: &str) -> (Result<(), String>, Value) {
     bench_alone(server, &format!("{line} --http http://127.0.0.1:{}", server.http))
 }
 
-/// The same, where the line names the API.
+/// Like [`bench`], without appending `--http`.
 fn bench_alone(server: &StandIn, line: &str) -> (Result<(), String>, Value) {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -81,5 +81,5 @@ fn bench_alone(server: &StandIn, line: &str) -> (Result<(), String>, Value) {
 const SHORT: &str = "--warmup 0s --duration 60s --messages 600";
 const FAULTY: &str = "--warmup 0s --duration 60s --messages 600 --drain 1s";
 
-/// One run at a time: they measure wall time.
+/// Serializes runs, because they measure wall time.
 static TURN: Mutex<()> = Mutex::new(());

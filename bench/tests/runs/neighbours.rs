@@ -1,9 +1,9 @@
-//! Loads beside others: calm clients, and the manager's page.
+//! The `neighbours` and `manager` workloads.
 
 use crate::bench;
 use crate::standin::{Fault, StandIn};
 
-/// Two short phases; how many calls fit in one is up to the machine.
+/// Two short phases. The number of completed requests depends on the machine.
 const NEIGHBOURS: &str =
     "-n 4 --calm-rate 50 --rate 20 --warmup 100ms --duration 1s --verify 1 --strict";
 
@@ -42,7 +42,7 @@ fn calm_clients_are_measured_alone_and_beside_each_neighbour() {
 #[test]
 fn a_neighbours_lost_messages_fail_the_run_too() {
     let server = StandIn::start(Fault::LoseSome);
-    // One calm pair that hardly speaks: what is lost is the group's.
+    // The measured pair sends so little that only group messages are lost.
     let line = "neighbours group -g 3 --target TCP -n 2 --calm-rate 1 --rate 100 --warmup 0s \
                 --duration 1s --drain 500ms";
     let (verdict, json) = bench(&server, line);

@@ -1,4 +1,4 @@
-//! Load that somebody else asks for: a coordinator of agents, a manager.
+//! Remotely controlled load: agents and the tester.
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -52,7 +52,7 @@ fn several_generators_put_one_load_on() {
     assert_eq!(verdict.unwrap_err(), "agents know send and fanout");
 }
 
-/// Starts a tester for the server with these ports. Gives its address, and what asks it.
+/// Starts a tester for the server on these ports. Returns its address and a request function.
 fn tester(tcp: u16, http: u16) -> (SocketAddr, impl Fn(&str, Option<Value>) -> (u16, Value)) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap();
@@ -74,7 +74,7 @@ fn tester(tcp: u16, http: u16) -> (SocketAddr, impl Fn(&str, Option<Value>) -> (
 fn a_tester_that_is_stopped_connects_nobody_more() {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let server = StandIn::start(Fault::None);
-    // Nobody takes these connections.
+    // This listener never accepts.
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let (_, ask) = tester(silent.local_addr().unwrap().port(), server.http);
     assert_eq!(ask("/v1/stress/start", Some(json!({ "online": 10 }))).0, 200);

@@ -1,10 +1,10 @@
-//! Servers of another kind.
+//! Fan-out against mock NATS and Centrifugo servers.
 
 use crate::standin::hub::Flaw;
 use crate::standin::{Fault, StandIn, centrifugo, nats};
 use crate::{FAULTY, bench_alone};
 
-/// Each flaw is one of 50 messages to 30 members.
+/// Each fault affects one in 50 messages, for all 30 members.
 #[test]
 fn fan_out_of_other_servers_is_measured_and_proved_the_same_way() {
     let server = StandIn::start(Fault::None);

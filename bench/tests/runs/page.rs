@@ -1,4 +1,4 @@
-//! What docs/benchmarks.md says was measured.
+//! Checks that docs/benchmarks.md matches its recorded data.
 
 use std::fs;
 use std::path::Path;

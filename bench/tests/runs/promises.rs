@@ -1,4 +1,4 @@
-//! What fails a run, and what does not.
+//! Failure criteria of a run.
 
 use crate::standin::{Fault, StandIn};
 use crate::{Closed, FAULTY, SHORT, bench, bench_alone};

@@ -1,4 +1,4 @@
-//! Connections, and the protocols that they speak.
+//! Transports, protocols and connection failures.
 
 use serde_json::Value;
 
@@ -34,7 +34,7 @@ fn persons_over_every_wire() {
 #[test]
 fn connections_go_to_each_node_in_turn() {
     let (server, other) = (StandIn::start(Fault::None), StandIn::start(Fault::None));
-    // The two of a pair are on different servers, which do not know each other.
+    // The users of each pair connect to different, unrelated servers.
     let line = format!(
         "send --target TCP,127.0.0.1:{} -n 4 -k 8 --drain 1s --warmup 0s --duration 60s --messages 60",
         other.tcp
@@ -60,7 +60,7 @@ fn connections_may_be_encrypted() {
             bench(&server, &format!("{line} --ca {}", door.certificate.path().display()));
         assert_eq!(verdict, Ok(()), "{json:#}");
         assert_eq!(json["check"]["keys_checked"], 600, "{scheme} {words}");
-        // Without --ca nobody vouches for the certificate.
+        // Without --ca the certificate is untrusted.
         let (verdict, _) = bench(&server, &format!("{line} --tries 1"));
         let told = verdict.unwrap_err();
         assert!(told.contains("invalid peer certificate"), "{told}");

@@ -1,11 +1,10 @@
-//! Stands in for the histogram that openraft counts its batches with (`[patch.crates-io]` in the
-//! workspace's manifest).
+//! A minimal replacement for openraft's histogram dependency (`[patch.crates-io]` in the workspace
+//! manifest).
 //!
-//! openraft 0.10.0-alpha.37 keeps about ten histograms per group for statistics that are only
-//! shown with its feature `runtime-stats`, which we don't use. The crate it takes them from fills
-//! tables of 26 MB at the first use, for precisions nobody asks for, and 2 kB per histogram: almost
-//! half of what an idle node may hold in memory. This one counts powers of two, 0.5 kB each, and has
-//! the methods that openraft calls, no more.
+//! openraft 0.10.0-alpha.37 keeps about ten histograms per group, which only its `runtime-stats`
+//! feature exposes. We do not enable it. The original crate builds 26 MB of lookup tables on first
+//! use and takes 2 kB per histogram: almost half of an idle node's memory budget. This one uses
+//! power-of-two buckets (0.5 kB per histogram) and implements only the methods that openraft calls.
 
 use std::{fmt, marker::PhantomData};
 
@@ -15,35 +14,35 @@ const BUCKET_COUNT: usize = u64::BITS as usize + 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: [u64; BUCKET_COUNT],
-    /// The original can carry data of a type.
+    /// Mirrors the original's type parameter.
     data: PhantomData<T>,
 }
 
-/// Where shares of the values lie: each figure is the least value of the power of two in question.
+/// Percentiles, each rounded down to a power of two.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PercentileStats {
-    /// How many values.
+    /// Number of recorded values.
     pub samples: u64,
-    /// One in a thousand is not above.
+    /// The 0.1th percentile.
     pub p0_1: u64,
-    /// 1 % are not above.
+    /// The 1st percentile.
     pub p1: u64,
-    /// 5 % are not above.
+    /// The 5th percentile.
     pub p5: u64,
-    /// 10 % are not above.
+    /// The 10th percentile.
     pub p10: u64,
     /// The median.
     pub p50: u64,
-    /// 90 % are not above.
+    /// The 90th percentile.
     pub p90: u64,
-    /// 99 % are not above.
+    /// The 99th percentile.
     pub p99: u64,
-    /// 99.9 % are not above.
+    /// The 99.9th percentile.
     pub p99_9: u64,
 }
 
 impl<T> Histogram<T> {
-    /// Nothing counted.
+    /// Creates an empty histogram.
     pub fn new() -> Self {
         Self { counts: [0; BUCKET_COUNT], data: PhantomData }
     }
@@ -53,7 +52,7 @@ impl<T> Histogram<T> {
         self.record_n(value, 1);
     }
 
-    /// Counts a value so many times.
+    /// Records `times` occurrences of a value.
     pub fn record_n(&mut self, value: u64, times: u64) {
         let bits = (u64::BITS - value.leading_zeros()) as usize;
         if let Some(count) = self.counts.get_mut(bits) {
@@ -61,7 +60,7 @@ impl<T> Histogram<T> {
         }
     }
 
-    /// Where shares of the values lie.
+    /// Computes the percentiles.
     pub fn percentile_stats(&self) -> PercentileStats {
         let samples = self.counts.iter().sum();
         let at = |permille| self.at(permille, samples);
@@ -93,17 +92,17 @@ impl<T> Histogram<T> {
     }
 }
 
-/// Histograms by name, to be shown below each other.
+/// Named histograms, displayed one per line.
 #[derive(Clone, Debug, Default)]
 pub struct AsciiChart(Vec<(String, PercentileStats)>);
 
 impl AsciiChart {
-    /// Without histograms.
+    /// Creates an empty chart.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// With one more.
+    /// Adds a histogram.
     pub fn add(mut self, name: impl ToString, histogram: Histogram) -> Self {
         self.0.push((name.to_string(), histogram.percentile_stats()));
         self

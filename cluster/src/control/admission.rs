@@ -1,39 +1,39 @@
-//! Who may have links: what this node makes of another node's hello.
+//! Peer admission: decides from a node's handshake whether to accept its link.
 
 use jindou_core::id::NodeId;
 
 use super::{host::Settings, metadata::Metadata, positions::Positions};
 
-/// What a hello says that counts here.
+/// The handshake fields that admission depends on.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
     pub node: NodeId,
-    /// The cluster that it belongs to; 0: none.
+    /// The peer's cluster ID; 0 if it has none.
     pub cluster_id: u64,
     /// Both ends know the same secret.
     pub is_proven: bool,
-    /// It wants the links of a member; else it has one question.
+    /// The peer wants a member link rather than a one-off request.
     pub is_peer: bool,
-    /// How far it has seen this node's disk; 0: it has not.
+    /// The highest position of this node's disk that the peer has seen; 0 if none.
     pub seen: u64,
 }
 
-/// Why a link is not wanted.
+/// The reason for rejecting a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// It may be wanted in a moment.
+    /// A retry may succeed shortly.
     Later(String),
-    /// Somebody has to change something; the text says what.
+    /// An operator must intervene; the message says how.
     Stranger(String),
     /// The two nodes are on different sides of a history fork.
     Forked(String),
 }
 
-/// Decides. What can be told without knowing the members (another cluster, other slots, a wrong secret, an id in
-/// use) the links have decided before.
+/// Accepts or rejects a link. The link layer has already made the checks that need no membership:
+/// cluster ID, slot layout, wrong secret and duplicate node ID.
 ///
 /// # Errors
-/// With a text for the log of the refused.
+/// The rejection, with a message for the peer's log.
 pub fn admit(
     own: &Settings,
     metadata: &Metadata,
@@ -93,7 +93,8 @@ pub fn admit(
             own.node.0
         )));
     }
-    // One that knows the cluster's secret is a member, also when group 0 has not brought word of it yet.
+    // A peer that knows the cluster secret is a member, even if the local metadata does not list it
+    // yet.
     Ok(())
 }
 

@@ -1,5 +1,5 @@
-//! From the start of the process to the moment at which the node belongs to a cluster. The first
-//! shard finds out what is to be done, all shards do it.
+//! Node startup, from process start until the node belongs to a cluster. The first shard decides
+//! whether to resume, join or bootstrap, and all shards act on that decision.
 
 #[cfg(test)]
 mod tests;
@@ -28,51 +28,53 @@ use super::{
 };
 use crate::Node;
 
-/// How often a node that waits looks around, and how often it asks to be taken in.
+/// Polling interval while waiting, and the interval between join attempts.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 const JOIN_PAUSE: Duration = Duration::from_millis(500);
-/// Members dial each other at least once in this time, and have a moment to get through.
+/// The interval at which members redial each other, plus time to connect.
 const DIAL_MS: u64 = 1_200;
-/// How long a node of the list may take to say who it is.
+/// Timeout for an introduction request.
 const INTRODUCE_MAX: Duration = Duration::from_secs(1);
 
-/// For a node that was stopped when a cluster had just taken it in, and whose list names none of that.
+/// Shown by a node that stopped just after joining, if its initial node list names no member of
+/// that cluster.
 const FOREIGN_LIST: &str = "a cluster has taken this node in before it stopped, and the nodes of cluster.initNodes belong \
                             to none: name one of its members by cluster.seed (WK_CLUSTER_SEED), or start on an empty \
                             directory to begin another cluster";
 
-/// What all shards do once the first has found out.
+/// The first shard's decision, which all shards act on.
 #[derive(Clone, Debug)]
 enum Start {
-    /// The groups are found on disk, or their leaders will bring them.
+    /// The groups are on disk, or their leaders will replicate them.
     Follow,
-    /// Make the groups of a new cluster, as far as they are missing.
+    /// Create any missing groups of a new cluster.
     Found(Founding),
 }
 
-/// What the first shard tells the others. A node view.
+/// Startup state that the first shard publishes to the others.
 #[derive(Debug, Default)]
 pub(super) struct Bootstrap {
-    /// The disk is no old copy, as far as that can be known before it is used.
+    /// Set once the disk has passed the checks for an outdated copy that are possible before
+    /// opening it.
     may_open: OnceLock<Opening>,
     /// Shards that have opened their groups.
     opened: AtomicU16,
-    /// It has read what it has on disk: hellos say which cluster this node belongs to. Before, they
-    /// would look like those of a node without data, and others might found a cluster with it.
+    /// Set once stored state is loaded, so that handshakes carry the cluster ID. Until then the
+    /// node would look empty, and others might bootstrap a cluster with it.
     has_read: OnceLock<()>,
     start: OnceLock<Start>,
-    /// Who has taken this node, which belongs to none, for a member of which cluster since the last look.
+    /// The node that dialled this empty node as a member since the last poll, and its cluster ID.
     missed_by: Mutex<Option<(NodeId, u64)>>,
-    /// Numbers of slots that others have since the last look.
+    /// Differing Raft group counts seen since the last poll.
     other_slots: Mutex<BTreeSet<OtherSlots>>,
 }
 
-/// What every shard has to know before it opens its groups.
+/// Parameters that every shard needs before opening its groups.
 #[derive(Clone, Copy, Debug)]
 struct Opening {
-    /// After and until which times message ids may be drawn, in Unix ms.
+    /// The timestamp range available for message IDs, in Unix ms.
     id_times: (i64, i64),
-    /// Of the entries that may be written.
+    /// The entry format that may be written.
     format: u8,
 }
 
@@ -91,7 +93,7 @@ impl Bootstrap {
 }
 
 impl Control {
-    /// Waits until the first shard has told it.
+    /// Waits until the first shard has published the value.
     async fn told<'a, T>(&self, news: &'a OnceLock<T>) -> &'a T {
         loop {
             match news.get() {
@@ -101,11 +103,11 @@ impl Control {
         }
     }
 
-    /// Begins: with the groups of `slots` that are on disk, or as what the others say that this
-    /// node is. Returns when the node belongs to a cluster; that may take for ever.
+    /// Opens the given groups from disk, or joins or bootstraps a cluster. Returns once the node
+    /// belongs to a cluster, which may take indefinitely.
     ///
     /// # Errors
-    /// The disk can't be read, or written.
+    /// The disk cannot be read or written.
     pub fn bootstrap<'a>(&'a self, slots: &'a [SlotId]) -> LocalBoxFuture<'a, Result<(), String>> {
         Box::pin(self.begin(slots))
     }
@@ -118,7 +120,7 @@ impl Control {
         let bootstrap = &self.common().bootstrap;
         let Opening { id_times, format } = *self.told(&bootstrap.may_open).await;
         self.host().set_id_times(id_times.0, id_times.1);
-        // A slot that opens may write at once.
+        // A group may write as soon as it opens.
         self.host().set_format(format.max(1));
         let stored = self.groups().open_stored(slots).await.map_err(|error| error.to_string())?;
         bootstrap.opened.fetch_add(1, Ordering::AcqRel);
@@ -135,7 +137,7 @@ impl Control {
                 None if stored.contains(&CLUSTER_SLOT) => Start::Follow,
                 None => self.find_out().await?,
             };
-            // Told once per process.
+            // Set once per process.
             let _ = bootstrap.start.set(start);
         }
         if let Start::Found(founding) = self.told(&bootstrap.start).await {
@@ -149,11 +151,11 @@ impl Control {
         Ok(())
     }
 
-    /// On the first shard, before the groups are opened: whether they may be.
+    /// Loads the node record and checks that the groups may be opened. Runs on the first shard.
     async fn look_at_record(&self) -> Result<(), String> {
         let id_times = match self.groups().read_node_record().await? {
             Some(record) => {
-                // Before the first hello, which says how far this disk is: others remember that.
+                // Must precede the first handshake, whose disk position peers remember.
                 self.restore_record(record.clone());
                 self.refuse_old_copy(&record).await?;
                 self.skip_used_id_times().await?
@@ -169,7 +171,8 @@ impl Control {
         Ok(())
     }
 
-    /// On the first shard, with the groups open: goes on with what this node was doing when it stopped.
+    /// Resumes any operation that the last shutdown interrupted. Runs on the first shard once its
+    /// groups are open.
     async fn take_up_record(&self, has_groups: bool) -> Result<(), String> {
         let bootstrap = &self.common().bootstrap;
         if self.record(|record| record.notes == 0) {
@@ -183,7 +186,7 @@ impl Control {
         if let Some(joined) = record.joined {
             self.metadata().expect(joined.cluster_id, &joined.secret);
         }
-        // What concerns all groups has to wait for all shards.
+        // The following steps affect all groups, so wait for all shards.
         while bootstrap.opened.load(Ordering::Acquire) < self.settings().shard_count {
             self.pause(LOOK_PAUSE).await;
         }
@@ -195,8 +198,8 @@ impl Control {
         Ok(())
     }
 
-    /// A node that was alone when it ran last leads at once. If another one of the list belongs to its cluster, the
-    /// cluster has grown since, and this is an old copy of its disk.
+    /// A node that last ran as a single-node cluster becomes leader immediately. If another listed
+    /// node has the same cluster ID, the cluster has since grown and this disk is an outdated copy.
     async fn refuse_old_copy(&self, record: &NodeRecord) -> Result<(), String> {
         let Some(cluster_id) = record.alone_in else { return Ok(()) };
         let own = self.settings();
@@ -210,7 +213,7 @@ impl Control {
         }
     }
 
-    /// What this node has kept of itself.
+    /// Restores in-memory state from the node record.
     fn restore_record(&self, record: NodeRecord) {
         let positions = self.host().positions();
         positions.restore(record.notes, &record.seen);
@@ -223,7 +226,7 @@ impl Control {
         self.change_record(|own| *own = record);
     }
 
-    /// One that begins now, or comes from a release that kept nothing, draws it.
+    /// Creates the record of a new node, or of one upgraded from a release without records.
     async fn begin_record(&self, has_groups: bool) -> Result<(), String> {
         let disk = self.host().draw()?;
         let founding = if has_groups { self.unfinished(&disk) } else { None };
@@ -231,8 +234,9 @@ impl Control {
         self.renew_id_times().await
     }
 
-    /// An earlier release may have been stopped while it made the groups of a new cluster. A node alone makes those
-    /// that are missing; several go on under a number that each of them finds by itself.
+    /// Reconstructs a bootstrap that an earlier release may not have finished. A single node
+    /// creates the missing groups; several nodes continue under a cluster ID that each derives
+    /// independently.
     fn unfinished(&self, disk: &[u8; 32]) -> Option<Founding> {
         let voters = self.groups().status(CLUSTER_SLOT)?.voters;
         let metadata = self.metadata().read(Clone::clone);
@@ -258,7 +262,7 @@ impl Control {
         Some(Founding { birth, nodes, replica_count })
     }
 
-    /// Hellos say from now on what this node is about to belong to.
+    /// Seeds the metadata so that handshakes carry the new cluster's identity.
     fn learn_founding(&self, founding: &Founding) {
         let created_at = self.host().now().unix_ms / 1_000;
         let own = self.settings();
@@ -276,7 +280,7 @@ impl Control {
         });
     }
 
-    /// All nodes of the list, or this one alone.
+    /// The nodes in `cluster.initNodes`, or only this node if the list is empty.
     fn listed(&self) -> Vec<(NodeId, String)> {
         let settings = self.settings();
         if settings.members.is_empty() {
@@ -285,7 +289,7 @@ impl Control {
         settings.members.clone()
     }
 
-    /// What this node says of itself.
+    /// Describes this node for bootstrap negotiation.
     pub(super) async fn introduction(&self) -> Introduction {
         let cluster_id = self.metadata().read(|metadata| metadata.cluster_id);
         let members = self.listed().iter().map(|(node, _)| node.0).collect();
@@ -311,9 +315,10 @@ impl Control {
         })
     }
 
-    /// For a node that has nothing on disk.
+    /// Joins or bootstraps a cluster from an empty data directory.
     async fn find_out(&self) -> Result<Start, String> {
-        // Who knows no other node by its configuration, and can have had others, gives them the time to dial.
+        // A reachable node with no configured peers may still have had some, so give them time to
+        // dial.
         let waits = self.settings().addr.is_some() && self.listed().len() == 1;
         let mut misses = None;
         loop {
@@ -350,7 +355,7 @@ impl Control {
                     self.pause(JOIN_PAUSE).await;
                 }
                 Decision::Agree(birth) if agreed.as_ref() == Some(&birth) => {
-                    // The others have yet to say so.
+                    // The other nodes have not agreed yet.
                     self.pause(LOOK_PAUSE).await;
                 }
                 Decision::Agree(birth) => {
@@ -374,7 +379,7 @@ impl Control {
                             Err(reason) => reasons.push(reason),
                         }
                     }
-                    // One text for all: what changes is told again.
+                    // Report one combined message, because each change of the message is logged.
                     self.host().set_waiting(Some(reasons.join("; ")));
                     self.pause(JOIN_PAUSE).await;
                 }
@@ -386,11 +391,12 @@ impl Control {
         }
     }
 
-    /// Ends this node, to begin again, if those that it has just met have another number of slots; else says why it can't
-    /// belong to them. `is_met`: there is a cluster with as many among them.
+    /// Restarts this node with its peers' Raft group count if that differs, or returns the reason
+    /// that it cannot join them. `has_matching_cluster`: one of them is in a cluster with this
+    /// node's count.
     async fn take_slots(&self, is_met: bool) -> Option<String> {
         let others = std::mem::take(&mut *self.common().bootstrap.other_slots());
-        // Who has been taken in by a cluster has its slots.
+        // An admitted node already has its cluster's count.
         if self.record(|record| record.joined.is_some() || record.recovering.is_some()) {
             return None;
         }
@@ -404,7 +410,8 @@ impl Control {
         }
     }
 
-    /// The member of a cluster to which this node has belonged; not of the one that it is about to make with others.
+    /// Returns a member of this node's former cluster, if one dials it. Ignores the cluster being
+    /// bootstrapped.
     async fn missed_by(&self, new_id: u64, waits: bool) -> Option<NodeId> {
         let end_ms = self.host().now().mono_ms + if waits { DIAL_MS } else { 0 };
         loop {
@@ -416,7 +423,7 @@ impl Control {
         }
     }
 
-    /// Asks every other node of the list who it is.
+    /// Requests an introduction from every other listed node.
     async fn hear(
         &self,
         listed: &[(NodeId, String)],
@@ -461,7 +468,7 @@ impl Control {
     }
 }
 
-/// A node has lost its disk, and its configuration names no other one.
+/// The message for a node that lost its disk and has no configured peers.
 fn missed(own: NodeId, member: NodeId) -> String {
     let (own, member) = (own.0, member.0);
     format!(
@@ -471,7 +478,7 @@ fn missed(own: NodeId, member: NodeId) -> String {
     )
 }
 
-/// Why a node ends that knows of no other one and was met by one of its own cluster.
+/// The fatal error of a single-node data directory that meets another member of its cluster.
 pub(super) fn old_copy(other: NodeId) -> String {
     format!(
         "node {} belongs to the same cluster, and the disk of this node knows no other node: it is an old copy, of the \
@@ -481,7 +488,7 @@ pub(super) fn old_copy(other: NodeId) -> String {
     )
 }
 
-/// The nodes of a new cluster as its groups know them.
+/// The nodes of a new cluster, as Raft members.
 fn nodes_of(founding: &Founding, own: NodeId, own_api_url: &str) -> BTreeMap<NodeId, Node> {
     let node = |(id, addr): &(u64, String)| {
         let api_url = if *id == own.0 { own_api_url.to_owned() } else { String::new() };

@@ -22,7 +22,7 @@ use super::{
     positions::{Positions, life_of},
 };
 
-/// Shared by all shards, as a part of [`Positions`].
+/// Shared by all shards, as a part of [`DiskPositions`].
 #[derive(Default)]
 pub(super) struct ForkGuard {
     /// This run has applied an entry that was replicated since it started. Until then a rollback has done no harm.
@@ -42,7 +42,8 @@ struct State {
 
 impl State {
     fn extend(&mut self, node: u16, run: Run, end: u64) {
-        // The run and the position are read separately, and a new life may start in between.
+        // The run and the position are read separately, and a new disk generation may start in
+        // between.
         if run != Run::default() && life_of(run.start) == life_of(end) {
             self.history.insert(Span { node, run, end });
         }
@@ -150,7 +151,7 @@ impl Positions {
         self.fork_state().diverged.clone()
     }
 
-    /// Refuses all links until each of these members has confirmed the disk.
+    /// Rejects all links until each of these members has confirmed the disk.
     pub(super) fn set_unconfirmed(&self, members: BTreeSet<NodeId>) {
         self.fork_state().unconfirmed = members;
     }

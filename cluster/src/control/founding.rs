@@ -1,10 +1,11 @@
-//! How the first nodes find that they are to make a cluster together, and which.
+//! Bootstrap negotiation: how the initial nodes agree to form a cluster, and on its identity.
 //!
-//! A node whose directory was empty has drawn 32 bytes for it, and shows them to the nodes of its list until there
-//! is a cluster. Who has heard every listed node say that it is empty knows what all of them know: the
-//! cluster's number and first secret are made of those bytes. It writes the number down and says so; when all have,
-//! each makes its groups. So nobody founds beside data that exists, and a node that loses its disk meanwhile changes
-//! the number instead of ending up in half a cluster.
+//! A node with an empty data directory generates a random 32-byte disk ID and shares it with the
+//! listed nodes until a cluster exists. Once every listed node reports being empty, each derives
+//! the same cluster ID and initial secret from the disk IDs, then persists and announces the
+//! result. When all agree, each creates its groups. So a cluster is never bootstrapped next to
+//! existing data, and a node that loses its disk midway changes the cluster ID instead of ending up
+//! in a partial cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,49 +13,49 @@ use jindou_core::id::NodeId;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// What a node says of itself before there is a cluster.
+/// A node's self-description during bootstrap.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Introduction {
-    /// Drawn when its directory was empty; told only while it belongs to no cluster.
+    /// The random disk ID; sent only while the node belongs to no cluster.
     pub disk: [u8; 32],
-    /// The cluster that it belongs to; 0: none.
+    /// Its cluster ID; 0 if it has none.
     pub cluster_id: u64,
-    /// The cluster that it has agreed to make with the nodes of its list; 0: it has not heard all of them.
+    /// The cluster ID that it has agreed to bootstrap; 0 until all listed nodes have responded.
     pub agreed: u64,
-    /// The ids of its list, ascending.
+    /// The IDs in its `cluster.initNodes`, ascending.
     pub members: Vec<u64>,
-    /// Entries that its directory holds.
+    /// The number of entries in its data directory.
     pub entries: u64,
-    /// The newest format of entries that it reads; 0: the first.
+    /// The newest entry format that it can read; 0 means the first.
     pub format: u8,
-    /// Of the settings that all nodes must share; 0: it does not say.
+    /// A hash of the settings that all nodes must share; 0 if not reported.
     pub fingerprint: u64,
 }
 
-/// What a node of the list has answered, or why there is no answer.
+/// The result of requesting a listed node's introduction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Heard {
-    /// Who it is.
+    /// The node responded.
     Introduced(Introduction),
-    /// It runs a release that founds in another way.
+    /// The node runs a release with a different bootstrap protocol.
     Older,
-    /// Nothing; the text is for the operator.
+    /// The request failed; the message is operator-facing.
     Nothing(String),
 }
 
-/// A cluster that comes into being.
+/// The identity of a new cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Birth {
     pub(super) cluster_id: u64,
     pub(super) secret: Vec<u8>,
-    /// The newest format of entries that all of its first nodes read; 0: one of them has not said.
+    /// The newest entry format that all initial nodes can read; 0 if one did not report it.
     #[serde(default)]
     pub(super) format: u8,
 }
 
 impl Birth {
-    /// Of the nodes with these disks, which read this format.
+    /// Derives the identity from the initial nodes' disk IDs.
     pub(super) fn of(disks: &BTreeMap<NodeId, [u8; 32]>, format: u8) -> Self {
         let digest = |label: &[u8]| {
             let mut hash = Sha256::new_with_prefix(label);
@@ -66,7 +67,7 @@ impl Birth {
         };
         let number = digest(b"jindou cluster number").first_chunk().copied().unwrap_or_default();
         Self {
-            // 0 says that there is none.
+            // 0 means "no cluster".
             cluster_id: u64::from_le_bytes(number).max(1),
             secret: digest(b"jindou cluster secret").to_vec(),
             format,
@@ -74,24 +75,24 @@ impl Birth {
     }
 }
 
-/// Why nodes can't be of one cluster.
+/// The error for a settings fingerprint mismatch.
 pub(super) const OTHER_SETTINGS: &str = "cluster.slotCount, limits.uidMax or limits.channelIdMax differ: they must be the \
                                          same on every node";
 
-/// Another number of slots than this node has, as it was met.
+/// A peer's Raft group count that differs from this node's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum OtherSlots {
-    /// Of a node that has none either.
+    /// The peer is empty too, and can still change its count.
     Open(u16),
-    /// Of a cluster.
+    /// The peer belongs to a cluster.
     Fixed(u16),
 }
 
-/// Whether a node that has nothing is to begin again, with how many slots. `is_met`: it has met a cluster with as many as it
-/// has.
+/// Returns the Raft group count with which an empty node must restart, if any.
+/// `has_matching_cluster`: it has found a cluster with its current count.
 ///
 /// # Errors
-/// There are clusters with different numbers.
+/// The peers belong to clusters with different counts.
 pub(super) fn slots_to_take(
     own: u16,
     is_met: bool,
@@ -117,22 +118,22 @@ pub(super) fn slots_to_take(
     }
 }
 
-/// What is to be done now.
+/// The next bootstrap step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    /// Every listed node is empty: this would be the cluster. To be written down, and told.
+    /// Every listed node is empty: persist and announce this identity.
     Agree(Birth),
-    /// All have agreed to it, or some have begun.
+    /// All nodes have agreed, or some have already bootstrapped.
     Found(Birth),
-    /// There is a cluster: ask one of these to be taken in.
+    /// A cluster exists: join through one of these nodes.
     Join(Vec<(NodeId, String)>),
-    /// Look again later; the text says what for.
+    /// Retry later; the message gives the reason.
     Wait(String),
 }
 
-/// Decides for a node with an empty directory, which has said `own` of itself and has `agreed` to a cluster before.
-/// `listed`: all nodes of its list with their addresses, itself among them; `heard`: what the others have said just
-/// now.
+/// Decides the next step for an empty node. `own` is its introduction and `agreed` the identity
+/// that it last agreed to. `listed` holds all initial nodes, including this one, and `probed` the
+/// others' latest responses.
 pub(super) fn decide(
     node: NodeId,
     own: &Introduction,
@@ -159,7 +160,7 @@ pub(super) fn decide(
         return Decision::Wait(two_clusters(&clusters));
     }
     if let Some(birth) = agreed.filter(|birth| numbers.contains(&birth.cluster_id)) {
-        // The others have begun, and count on this node.
+        // The others have bootstrapped with this node as a member.
         return Decision::Found(birth.clone());
     }
     let is_within =
@@ -254,7 +255,7 @@ mod tests {
         nodes.iter().map(|(id, own)| (NodeId(*id), Heard::Introduced(own.clone()))).collect()
     }
 
-    /// What the first node decides.
+    /// The decision of node 1.
     fn at_first(agreed: Option<&Birth>, nodes: &[(u64, Introduction)]) -> Decision {
         decide(NodeId(1), &empty(1), agreed, &listed(), &heard(nodes))
     }
@@ -285,17 +286,17 @@ mod tests {
         assert_eq!(at_first(Some(&birth), &others), Decision::Agree(birth.clone()), "3 has not");
         let all = [(2, agreed(2)), (3, agreed(3))];
         assert_eq!(at_first(Some(&birth), &all), Decision::Found(birth.clone()));
-        // Another order, another node: the same number.
+        // Another node derives the same ID, whatever the response order.
         let second =
             decide(NodeId(2), &empty(2), None, &listed(), &heard(&[(3, empty(3)), (1, empty(1))]));
         assert_eq!(second, Decision::Agree(birth.clone()));
-        // The third has lost its disk since.
+        // Node 3 has since lost its disk.
         let Decision::Agree(other) = at_first(Some(&birth), &[(2, agreed(2)), (3, empty(9))])
         else {
             panic!("all are empty")
         };
         assert_ne!(other.cluster_id, birth.cluster_id);
-        // The second has begun, and shows its disk no more.
+        // Node 2 has bootstrapped and no longer sends its disk ID.
         let begun = Introduction { cluster_id: birth.cluster_id, disk: [0; 32], ..agreed(2) };
         assert_eq!(at_first(Some(&birth), &[(2, begun)]), Decision::Found(birth));
     }

@@ -1,4 +1,4 @@
-//! What the control plane needs of the node around it.
+//! The control plane's interface to its node.
 
 use std::sync::Arc;
 
@@ -16,108 +16,110 @@ use super::{
 };
 use crate::{Router, groups::Groups, placement::replica_count};
 
-/// What of a node's configuration concerns the cluster.
+/// The cluster-related part of a node's configuration.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub node: NodeId,
     pub shard_count: u16,
     pub slot_count: u16,
-    /// Where others reach its links.
+    /// The advertised address for peer links.
     pub addr: Option<String>,
-    /// Where others reach its API.
+    /// The advertised API URL.
     pub api_url: String,
-    /// Members at the first start, this node included; empty: a single node, or one that joins.
+    /// The initial members, including this node. Empty for a single node or one that joins through
+    /// a seed.
     pub members: Vec<(NodeId, String)>,
     /// A member to join through.
     pub seed: Option<(NodeId, String)>,
-    /// Of the settings that all nodes must share.
+    /// A hash of the settings that all nodes must share.
     pub fingerprint: u64,
-    /// Copies of each slot, if fixed.
+    /// Replicas per Raft group, if configured.
     pub replica_count: Option<usize>,
-    /// The newest format of entries that this release reads.
+    /// The newest entry format that this release can read.
     pub format: u8,
-    /// What this release is called.
+    /// This release's version.
     pub version: String,
-    /// When this node wrote to its disk last before it was started, in Unix ms of its clock of then.
+    /// The time of the last disk write before this start, in Unix ms by the clock at that time.
     pub written_ms: Option<i64>,
-    /// Differs between a data directory and a file-level copy of it; `None`: the file system cannot tell.
+    /// Differs between a data directory and a file-level copy of it; `None` if the file system
+    /// cannot distinguish them.
     pub directory_id: Option<u64>,
 }
 
 impl Settings {
-    /// How many replicas a slot has on so many nodes.
+    /// Replicas per Raft group in a cluster of `node_count` nodes.
     pub fn replicas(&self, node_count: usize) -> usize {
         let rule = replica_count(node_count);
         self.replica_count.unwrap_or(rule).clamp(1, node_count.max(1))
     }
 
-    /// Where the configuration says that a node is.
+    /// A node's configured address.
     pub(super) fn configured_addr(&self, node: NodeId) -> Option<&String> {
         let listed = self.members.iter().chain(&self.seed);
         listed.into_iter().find(|(id, _)| *id == node).map(|(_, addr)| addr)
     }
 }
 
-/// A shard of a node, as its part of the control plane sees it.
+/// The services that a shard provides to the control plane.
 pub trait Host: 'static {
-    /// Its replicas.
+    /// The shard's Raft groups.
     fn groups(&self) -> &Groups;
-    /// Who leads what.
+    /// The leader table.
     fn router(&self) -> &Router;
-    /// How far disks are; the same on all shards.
+    /// Disk positions, shared by all shards.
     fn positions(&self) -> &Arc<Positions>;
-    /// Its number.
+    /// The shard's ID.
     fn shard(&self) -> ShardId;
-    /// Its clocks.
+    /// The current time.
     fn now(&self) -> Now;
-    /// Bytes that nobody can foresee.
+    /// Generates unpredictable bytes.
     fn draw(&self) -> Result<[u8; 32], String>;
 
-    /// Lets other nodes in.
+    /// Starts accepting peer connections.
     fn listen(&self) -> Result<(), String>;
-    /// Keeps links to a node at whichever of these addresses it is; none: ends them.
+    /// Maintains links to a node at any of these addresses. An empty list closes them.
     fn set_peer(&self, node: NodeId, addresses: Vec<String>);
-    /// Nodes that links are kept to, and whether they are up.
+    /// The current peers, and whether their links are up.
     fn peers(&self) -> Vec<(NodeId, bool)>;
-    /// What hellos say from now on.
+    /// Sets the cluster ID and secret used in handshakes.
     fn identify(&self, cluster_id: u64, secret: Option<&Bytes>);
-    /// All nodes read entries of this format.
+    /// Sets the entry format that all nodes can read.
     fn set_format(&self, format: u8);
-    /// Message ids may stand for these times: [`jindou_core::effect::Event::IdTimes`].
+    /// Sets the timestamp range for message IDs: [`jindou_core::effect::Event::IdTimes`].
     fn set_id_times(&self, after_ms: i64, until_ms: i64);
 
-    /// Asks a shard of a member.
+    /// Sends a request to a shard of a member.
     fn ask_member(
         &self,
         to: NodeId,
         place: Place,
         request: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, String>>;
-    /// Asks whoever listens at an address, before there are links. Returns who has answered.
+    /// Sends a request to an address, before links exist. Also returns the responder's ID.
     fn ask_address(
         &self,
         addr: String,
         request: Bytes,
     ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), String>>;
-    /// Asks another shard of this node.
+    /// Sends a request to another shard of this node.
     fn ask_shard(
         &self,
         shard: ShardId,
         request: ControlRequest,
     ) -> LocalBoxFuture<'static, ControlResponse>;
-    /// Asks the rules.
+    /// Sends a request to the core.
     fn request(&self, to: Target, request: Request) -> LocalBoxFuture<'static, Reply>;
 
-    /// Asks the API of this shard what another node's wants to know.
+    /// Passes a query from another node's API to this shard's API.
     fn report(&self, asked: String) -> LocalBoxFuture<'static, Result<String, String>>;
 
-    /// This node has nothing yet: it ends, and begins again with so many slots. Asked for until it does. Where all nodes
-    /// have the same it never is.
+    /// Restarts this empty node with another Raft group count. Called repeatedly until the restart,
+    /// and never if all nodes have the same count.
     fn begin_again(&self, _slot_count: u16) {}
 
-    /// What this node waits for, for its operator; `None`: nothing any more.
+    /// Reports to the operator what this node is waiting for; `None` clears the message.
     fn set_waiting(&self, text: Option<String>);
-    /// What must come back before writes are taken again ([`super::outlook`]); `None`: nothing.
+    /// Reports which nodes must return before writes resume; `None` clears the message.
     fn set_missing(&self, text: Option<String>);
 }
 

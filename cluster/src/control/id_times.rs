@@ -1,20 +1,22 @@
-//! For which times the message ids of this node may stand. That is on disk before they are used, so that ids go on
-//! rising after a restart with a clock that has gone back: boards without a battery begin in 1970.
+//! Reserves timestamp ranges for message IDs. A range is persisted before use, so that IDs keep
+//! increasing after a restart even if the clock went backwards: boards without a clock battery boot
+//! in 1970.
 
 use jindou_core::id::MESSAGE_EPOCH_MS;
 
 use super::{Control, message::ControlRequest};
 
-/// So far ahead of the clock, in ms. After a kill ids begin there.
+/// How far a reservation extends beyond the clock. After a crash, IDs resume from there.
 const RESERVED_MS: i64 = 60_000;
-/// At least so much more each time: ids may be ahead of the clock already, and a clock may be behind for long.
+/// Minimum extension per renewal: IDs may already be ahead of the clock, which may lag for a long
+/// time.
 const MORE_MS: i64 = 3_000;
 /// How long a reservation lasts.
 const RENEWAL_MS: u64 = 30_000;
 
 impl Control {
-    /// How far ids may have gone when that was not written down: in the first release, which gave all messages of
-    /// before [`MESSAGE_EPOCH_MS`] ids of that time.
+    /// An upper bound on the timestamps used by the first release, which persisted no reservation
+    /// and clamped earlier times to [`MESSAGE_EPOCH_MS`].
     pub(super) fn id_times_of_before(&self) -> i64 {
         let written_ms = self.settings().written_ms;
         written_ms.map_or(0, |written_ms| (written_ms + RESERVED_MS).max(MESSAGE_EPOCH_MS))
@@ -32,7 +34,7 @@ impl Control {
         Ok((after_ms, self.reserve_id_times(after_ms).await?))
     }
 
-    /// Writes down how far ids may go. Returns that time.
+    /// Persists a new reservation and returns its end.
     async fn reserve_id_times(&self, after_ms: i64) -> Result<i64, String> {
         let now = self.host().now();
         let kept_ms = self.record(|record| record.ids_until_ms).max(MESSAGE_EPOCH_MS).max(after_ms);
@@ -42,7 +44,7 @@ impl Control {
         Ok(until_ms)
     }
 
-    /// Lets them go further, every now and then.
+    /// Extends the reservation when it is due.
     pub(super) async fn renew_id_times(&self) -> Result<(), String> {
         let now = self.host().now();
         let is_near = now.unix_ms + RESERVED_MS / 2 > self.record(|record| record.ids_until_ms);

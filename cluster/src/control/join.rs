@@ -1,4 +1,4 @@
-//! How a node joins a cluster: it asks a member, and the leader of group 0 takes it in.
+//! Joining a cluster: a node sends a request to any member, and the metadata leader admits it.
 
 use std::time::Duration;
 
@@ -11,11 +11,10 @@ use super::{
     node_record::{Joined, Recovering},
 };
 
-/// How long an answer to the request to join may take.
 const JOIN_MAX: Duration = Duration::from_secs(5);
 
 impl Control {
-    /// Asks a member to be taken in. The error is for the operator.
+    /// Joins through a member. The error is operator-facing.
     pub(super) async fn join_at(&self, node: NodeId, addr: String) -> Result<(), String> {
         let request = self.join_request(true, 0);
         let asking = format!("asking node {} at {addr} to be taken in", node.0);
@@ -34,9 +33,10 @@ impl Control {
                     nodes,
                     ..Metadata::default()
                 });
-                // Its former life is over, if there was one: nothing of that stands against it.
+                // Start a new disk generation if needed, so that positions of a previous disk no
+                // longer count as a rollback.
                 self.begin_anew_if_gone_back().await?;
-                // Before anybody says hello again.
+                // Must precede the next handshake.
                 self.follow_metadata();
                 tracing::info!("node {} has taken this node in", node.0);
                 Ok(())
@@ -46,7 +46,7 @@ impl Control {
         }
     }
 
-    /// The request of this node to join, or to have its addresses noted.
+    /// Builds this node's request to join or to update its addresses.
     pub(super) fn join_request(&self, blank: bool, entries: u64) -> ControlRequest {
         let settings = self.settings();
         ControlRequest::Join {
@@ -61,7 +61,7 @@ impl Control {
         }
     }
 
-    /// A node asks to be taken in, or tells its addresses.
+    /// Handles a join or an address update.
     pub(super) async fn on_join(
         &self,
         node: NodeId,
@@ -78,8 +78,9 @@ impl Control {
         let is_under_way = |recovering: &Recovering| !recovering.is_done;
         let is_recovering =
             self.record(|record| record.recovering.as_ref().is_some_and(is_under_way));
-        // A founder that has lost its disk may be the one without whom the founding can't be written down. A node that an
-        // operator has made a cluster of its own has no other founders, though group 0 names them for a moment.
+        // An initial node that lost its disk may be needed to commit the bootstrap. After a forced
+        // recovery there are no other initial nodes, although the metadata group briefly still
+        // lists them.
         let is_founder = blank
             && self.record(|record| {
                 let founding = record.founding.as_ref().filter(|_| record.recovering.is_none());
@@ -110,8 +111,8 @@ impl Control {
                     node.0, known.addr, node.0
                 ));
             }
-            // One that has lost its disk may be the one without whom nothing can be written: where its API is, it tells again
-            // when it runs.
+            // A node that lost its disk may be needed for a quorum, so admit it without a write. It
+            // updates its API URL once it is running.
             Some(known) if known.addr == addr && (blank || known.api_url == api_url) => {
                 return self.joined();
             }

@@ -1,5 +1,5 @@
-//! An entry of a replica's log, as nodes tell each other of it: what kind it is and when it was made;
-//! never what stands in it, which is messages and tokens.
+//! A summary of a Raft log entry, exchanged between nodes. It omits the contents, which include
+//! messages and tokens.
 
 use jindou_core::entry::{Entry, EntryHead};
 use serde::{Deserialize, Serialize};
@@ -13,11 +13,11 @@ pub struct LogLine {
     pub term: u64,
     /// `blank`, `entry` or `members`.
     pub kind: String,
-    /// Commands in it.
+    /// The number of commands.
     pub commands: u64,
-    /// Bytes of it.
+    /// The size in bytes.
     pub size: u64,
-    /// Unix ms when it was proposed; 0: it does not say.
+    /// The proposal time in Unix ms; 0 if unknown.
     pub time_ms: i64,
 }
 

@@ -1,4 +1,5 @@
-//! What other nodes, and operators, ask of this one: to move or remove a node, and how its groups are.
+//! Handlers for control requests from peers and operators: node changes, leadership transfers and
+//! status.
 
 use std::time::{Duration, Instant};
 
@@ -18,13 +19,14 @@ use super::{
 };
 use crate::{CLUSTER_SLOT, Node, Runtime};
 
-/// How often a node that stops looks whether it leads something again.
+/// How often a stopping node checks for leadership that it has regained.
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(50);
-/// How often a question to the leader of group 0 is passed on.
+/// How many times a request may be forwarded towards the metadata leader.
 const HOPS_MAX: u8 = 3;
 
 impl Control {
-    /// Answers another node. `is_proven`: it knows the cluster's secret.
+    /// Handles an encoded request from another node. `is_authenticated`: it knows the cluster
+    /// secret.
     pub fn answer_node(
         &self,
         from: NodeId,
@@ -41,7 +43,7 @@ impl Control {
         })
     }
 
-    /// One that is no member may say who it is and ask to be taken in, for itself, and nothing else.
+    /// A non-member may only introduce itself or request its own admission.
     async fn answer_from(
         &self,
         from: NodeId,
@@ -88,7 +90,7 @@ impl Control {
         }
     }
 
-    /// Answers a question that came to this shard.
+    /// Handles a request on this shard.
     pub fn answer(&self, request: ControlRequest) -> LocalBoxFuture<'_, ControlResponse> {
         Box::pin(self.carry_out(request))
     }
@@ -130,7 +132,7 @@ impl Control {
             ControlRequest::Recover => self.recover().await,
             ControlRequest::RecoverShard => self.recover_shard().await,
             ControlRequest::Close { slot } => {
-                // Should it be wanted again meanwhile, the next word of a leader opens it.
+                // If the replica is re-added meanwhile, the leader's next frame reopens it.
                 if !self.groups().is_leading(SlotId(slot)) {
                     self.groups().close(SlotId(slot)).await;
                 }
@@ -175,7 +177,7 @@ impl Control {
         }
     }
 
-    /// This node stops: others are to lead, also what it is elected for from now on.
+    /// Transfers all leadership for a shutdown, including any that this node wins afterwards.
     async fn hand_over(&self) {
         if self.host().shard() == ShardId(0) {
             if !self.host().peers().is_empty()
@@ -198,7 +200,7 @@ impl Control {
         }));
     }
 
-    /// To the leader of group 0, wherever it is.
+    /// Forwards a request to the metadata leader.
     async fn pass_on(&self, mut request: ControlRequest) -> ControlResponse {
         if let ControlRequest::Join { hops, .. } | ControlRequest::Node { hops, .. } = &mut request
         {
@@ -266,7 +268,8 @@ impl Control {
         }
     }
 
-    /// This node's own log: the entries after one index, else the newest before another.
+    /// Reads the local log: the entries following `after`, or else the newest ones preceding
+    /// `before`.
     async fn read_logs(
         &self,
         slot: SlotId,
@@ -289,7 +292,7 @@ impl Control {
             }
         };
         let (mut start, mut lines) = (range.start, Vec::new());
-        // Piece by piece: of large entries no more than one read is in memory.
+        // Read page by page to bound the memory used by large entries.
         while start < range.end {
             let items = match self.groups().log_page(slot, start..range.end).await {
                 Ok(items) => items,

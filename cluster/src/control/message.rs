@@ -1,6 +1,8 @@
-//! What nodes ask each other about the cluster itself, beside Raft and messaging: rare, small, JSON.
-//! Unknown fields are skipped, so that nodes of two versions understand each other; a question that an
-//! older release does not know is answered with [`ControlResponse::Failed`].
+//! Control-plane messages between nodes: infrequent, small and JSON-encoded. Field and variant
+//! names are a released format, in which `slot` is a Raft group ID.
+//!
+//! Unknown fields are ignored so that different releases interoperate. An unknown request gets
+//! [`ControlResponse::Failed`].
 
 use serde::{Deserialize, Serialize};
 
@@ -9,110 +11,110 @@ use super::{founding::Introduction, log_line::LogLine, metadata::Member};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]
 pub enum ControlRequest {
-    /// To a node of a first list, before there are links: who are you, and what do you have?
+    /// To an initial node, before links exist: exchange introductions.
     Introduce {
-        /// Whoever asks.
+        /// The sender's introduction.
         own: Introduction,
     },
-    /// To another member: this is where the asking node is now.
+    /// To another member: announces the sender's current address.
     Here {
-        /// Where its links are accepted.
+        /// Its address for peer links.
         addr: String,
     },
     /// Like [`Self::Here`], and requests the addresses of all members.
     Addresses { addr: String },
-    /// To the leader of a slot: compare its replicas.
+    /// To a group's leader: compare its replicas.
     Verify { slot: u16 },
     /// To a replica: stop applying entries until [`Self::Hash`] arrives.
     PauseApply { slot: u16 },
     /// To a paused replica: hash the state at this log index.
     Hash { slot: u16, index: u64 },
-    /// To a shard of the own node: your replicas may not vote before they were taken in anew.
+    /// To a local shard: revoke its replicas' right to vote until they are re-added.
     Distrust,
-    /// To a shard of the own node: message ids may stand for times up to this.
+    /// To a local shard: set the timestamp range for message IDs.
     IdTimes {
-        /// They skip all times up to this, in Unix ms.
+        /// Timestamps up to this one are skipped, in Unix ms.
         after_ms: i64,
         /// In Unix ms.
         until_ms: i64,
     },
-    /// To the first shard of the own node: the majority is lost for ever, make a cluster of this node alone.
+    /// To the first local shard: quorum is permanently lost, so force a single-node cluster.
     Recover,
-    /// To a shard of the own node, for the same: your replicas are the only ones from now on.
+    /// To a local shard, during forced recovery: make this node the only member of its groups.
     RecoverShard,
-    /// To the leader of group 0 (any node passes it on): take this node in, or note its addresses.
+    /// To the metadata leader (any node forwards it): admit a node or update its addresses.
     #[serde(rename = "enter")]
     Join {
-        /// Its id.
+        /// The node's ID.
         node: u64,
-        /// Where its links are accepted.
+        /// Its address for peer links.
         addr: String,
         /// The base URL of its HTTP API.
         api_url: String,
-        /// Of the settings that all nodes must share.
+        /// A hash of the settings that all nodes must share.
         fingerprint: u64,
-        /// It has nothing on disk.
+        /// Its data directory is empty.
         blank: bool,
-        /// The newest format of entries that it reads.
+        /// The newest entry format that it can read.
         #[serde(default = "first_format")]
         format: u8,
-        /// Entries that its directory holds.
+        /// The number of entries in its data directory.
         #[serde(default)]
         entries: u64,
-        /// How often this was passed on.
+        /// How many times the request has been forwarded.
         #[serde(default)]
         hops: u8,
     },
-    /// To a shard: what do your groups look like?
+    /// To a shard: report the status of its groups.
     Groups,
-    /// To the leader of a slot: these are to be its voters.
+    /// To a group's leader: set its voters.
     SetVoters {
         slot: u16,
-        /// All of them.
+        /// The complete voter set.
         voters: Vec<u64>,
     },
-    /// To a shard whose replica of a slot is none any more, and has not heard of it: close it.
+    /// To a shard: close a replica that missed its removal.
     Close { slot: u16 },
-    /// To the leader of a slot: let this voter lead.
+    /// To a group's leader: transfer leadership to this voter.
     Transfer { slot: u16, to: u64 },
-    /// To a shard of the own node, which stops: hand over what it leads.
+    /// To a local shard, during shutdown: transfer all leadership.
     HandOver,
-    /// To the leader of group 0: change a node's status, or remove its entry.
+    /// To the metadata leader: change a node's status, or remove its entry.
     Node {
         node: u64,
         change: NodeChange,
-        /// How often this was passed on.
+        /// How many times the request has been forwarded.
         #[serde(default)]
         hops: u8,
     },
-    /// To the shard of a slot: what does your log hold?
+    /// To a group's shard: list its log entries.
     Logs {
-        /// The slot; 65535: group 0.
+        /// The Raft group; 65535 is the metadata group.
         slot: u16,
-        /// Only what is newer.
+        /// Only entries after this index.
         after: Option<u64>,
-        /// Only what is older.
+        /// Only entries before this index.
         before: Option<u64>,
-        /// How many entries at most.
+        /// The maximum number of entries.
         limit: u64,
     },
-    /// To the first shard: what the API of a node asks of another's, in its own words.
+    /// To the first shard: an opaque query from one node's API to another's.
     Report { asked: String },
 }
 
-/// What an operator wants of a node.
+/// An admin action on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeChange {
-    /// Give up its share and go.
+    /// Move its replicas elsewhere and remove it.
     Leave,
-    /// Stay after all.
+    /// Cancel its removal.
     Stay,
-    /// Lead nothing from now on, and keep the rest.
+    /// Move leadership off it, but keep its replicas.
     Drain,
-    /// Lead its share again.
+    /// Undo a drain.
     Resume,
-    /// It will come again from this address, with an empty directory or its own.
+    /// It will return at this address, with an empty data directory or its own.
     Replace {
         /// `host:port`.
         addr: String,
@@ -144,15 +146,14 @@ pub enum ControlResponse {
     },
     /// To [`ControlRequest::Introduce`].
     Introduced {
-        /// Whoever answers.
+        /// The responder's introduction.
         own: Introduction,
     },
     /// To [`ControlRequest::Recover`] and [`ControlRequest::RecoverShard`].
     Recovered(Recovered),
-    /// To [`ControlRequest::Join`]: what the new node must know.
+    /// To [`ControlRequest::Join`]: the cluster's identity and members.
     #[serde(rename = "entered")]
     Joined {
-        /// The cluster's number.
         cluster_id: u64,
         secret: Vec<u8>,
         nodes: Vec<(u64, Member)>,
@@ -161,18 +162,18 @@ pub enum ControlResponse {
     Groups {
         /// One item per group of the shard.
         groups: Vec<GroupReport>,
-        /// The shards of the node.
+        /// The node's shard count.
         shard_count: u16,
         /// Seconds since the node started.
         #[serde(default)]
         uptime_s: u64,
-        /// What it runs.
+        /// The node's version.
         #[serde(default)]
         version: String,
-        /// The newest format of entries that it reads.
+        /// The newest entry format that it can read.
         #[serde(default = "first_format")]
         format: u8,
-        /// What its wall clock shows, Unix ms; 0: it does not say.
+        /// Its wall-clock time in Unix ms; 0 if not reported.
         #[serde(default)]
         unix_ms: i64,
     },
@@ -180,54 +181,54 @@ pub enum ControlResponse {
     Logs {
         /// The entries, ascending.
         lines: Vec<LogLine>,
-        /// Up to which index the replica has applied.
+        /// The replica's applied index.
         applied: u64,
         /// The last index of its log.
         last: u64,
     },
     /// To [`ControlRequest::Report`].
     Report {
-        /// The answer.
+        /// The opaque response.
         told: String,
     },
-    /// Not carried out; the text says why and, if anything can be done, what.
+    /// The request failed. The reason includes a remedy if there is one.
     Failed {
         reason: String,
-        /// It may work later.
+        /// A retry may succeed.
         retry: bool,
     },
 }
 
-/// What became of the slots of a node that is a cluster of its own now.
+/// The outcome of a forced recovery, by Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovered {
-    /// Slots of which it had a replica.
+    /// Groups of which the node had a replica.
     pub kept: Vec<u16>,
-    /// Those of them whose replica was a new one, or had lost its log: they may lack much.
+    /// Those whose replica was new or had lost its log, and may lack much data.
     pub doubtful: Vec<u16>,
-    /// Slots that begin anew, with nothing.
+    /// Groups that restart empty.
     pub lost: Vec<u16>,
 }
 
-/// What nodes read that say nothing of formats.
+/// The entry format assumed for nodes that report none.
 fn first_format() -> u8 {
     1
 }
 
-/// A group on a node.
+/// The status of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GroupReport {
-    /// The slot; 65535: group 0.
+    /// The Raft group; 65535 is the metadata group.
     pub slot: u16,
-    /// Who leads, as far as the replica knows.
+    /// The leader known to the replica.
     pub leader: Option<u64>,
-    /// The replica leads, and a majority follows it.
+    /// The replica is the leader and holds a lease.
     pub leads: bool,
     pub term: u64,
-    /// Of both sets while a change is under way.
+    /// The union of both sets during joint consensus.
     pub voters: Vec<u64>,
-    /// The sets that are in force then.
+    /// The effective voter sets.
     pub voter_sets: Vec<Vec<u64>>,
     pub learners: Vec<u64>,
     /// Index of the last entry in its log.
@@ -236,9 +237,9 @@ pub struct GroupReport {
     pub applied: u64,
     /// The last entry known to be committed.
     pub committed: u64,
-    /// A change of members is under way.
+    /// A membership change is in progress.
     pub changing: bool,
-    /// The replica began with nothing and may not vote before it was taken in anew.
+    /// The replica started empty and may not vote until it is re-added.
     #[serde(rename = "muted")]
     pub non_voting: bool,
     /// Leadership should not be moved to its node.
@@ -250,7 +251,7 @@ pub struct GroupReport {
 }
 
 impl ControlResponse {
-    /// A failure that may pass.
+    /// A retryable failure.
     pub fn later(reason: impl Into<String>) -> Self {
         Self::Failed { reason: reason.into(), retry: true }
     }
@@ -260,13 +261,13 @@ impl ControlResponse {
     }
 }
 
-/// The bytes of a message.
+/// Encodes a message.
 pub fn to_bytes<T: Serialize>(message: &T) -> bytes::Bytes {
-    // Nothing in a message has no form in JSON.
+    // Every message is representable as JSON.
     serde_json::to_vec(message).unwrap_or_default().into()
 }
 
-/// Reads what another node asks.
+/// Decodes a peer's request.
 pub fn read_request(bytes: &[u8]) -> Result<ControlRequest, String> {
     serde_json::from_slice(bytes).map_err(|error| error.to_string())
 }

@@ -1,5 +1,5 @@
-//! What group 0 keeps of the cluster: who belongs to it, and what its nodes share. Every node has a
-//! copy, fed by the keys that group 0 applies.
+//! Cluster metadata: membership and shared secrets. Every node has an in-memory copy, updated from
+//! the keys that the metadata group applies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,83 +16,86 @@ use jindou_core::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The key of the cluster's number, eight bytes.
+/// The key of the eight-byte cluster ID.
 pub(crate) const ID_KEY: &str = "cluster/id";
-/// The key of the secret that nodes prove to each other.
+/// The key of the secret with which nodes authenticate each other.
 pub(crate) const SECRET_KEY: &str = "cluster/secret";
-/// The key of what signs log-ins of managers.
+/// The key of the secret that signs manager logins.
 pub const LOGIN_KEY: &str = "jwt_secret";
-/// The key of the manager token, if the cluster has drawn one.
+/// The key of the manager token, if the cluster generated one.
 pub const MANAGER_TOKEN: &str = "manager_token";
-/// What the keys of nodes begin with; the node id follows.
+/// Key prefix for members, followed by the node ID.
 const NODE_PREFIX: &str = "node/";
-/// The same for nodes that an operator has removed.
+/// Key prefix for nodes that an operator has removed.
 const REMOVED_PREFIX: &str = "removed/";
-/// The same for nodes that are to lead nothing.
+/// Key prefix for drained nodes.
 const DRAINED_PREFIX: &str = "drained/";
 
-/// How far a node is.
+/// A node's membership state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
-    /// It is to get its share of the slots.
+    /// Replicas are being moved to it.
     Joining,
-    /// It has its share.
+    /// It has its share of replicas.
     Joined,
-    /// It is to give up its share.
+    /// Replicas are being moved off it.
     Leaving,
 }
 
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Where its links are accepted, `host:port`.
+    /// Its address for peer links, `host:port`.
     pub addr: String,
     /// The base URL of its HTTP API.
     #[serde(default)]
     pub api_url: String,
-    /// How far it is.
+    /// Its membership state.
     pub status: Status,
-    /// Unix seconds of its first entry.
+    /// When it was first registered, in Unix seconds.
     #[serde(default)]
     pub created_at: i64,
 }
 
-/// A copy of what group 0 keeps.
+/// A copy of the metadata group's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
-    /// Drawn by the first leader; 0: not known yet.
+    /// Generated at bootstrap; 0 if not known yet.
     pub cluster_id: u64,
-    /// Known to all nodes.
+    /// Authenticates nodes to each other.
     pub secret: Option<Bytes>,
-    /// Signs log-ins of managers; drawn when the first of them is wanted.
+    /// Signs manager logins; generated on first use.
     pub login_key: Option<Bytes>,
-    /// Opens the HTTP API of a closed cluster that was given no token.
+    /// The generated API token of a closed cluster that has none configured.
     pub manager_token: Option<Bytes>,
-    /// Managers who have logged out, by key.
+    /// Manager logouts, by key.
     pub logouts: BTreeMap<String, Bytes>,
-    /// Of the entries that all nodes read; 0: the first.
+    /// The entry format that all nodes can read; 0 means the first.
     pub format: u8,
-    /// By id.
+    /// The members.
     pub nodes: BTreeMap<NodeId, Member>,
-    /// Nodes that an operator has removed, and that have not come back since.
+    /// Nodes that an operator has removed and that have not rejoined.
     pub removed: BTreeSet<NodeId>,
-    /// Nodes that lead nothing until an operator wants it: they may be stopped at any time.
+    /// Nodes excluded from leadership until an operator resumes them. They may be stopped at any
+    /// time.
     pub drained: BTreeSet<NodeId>,
-    /// Group 0 has applied the cluster's number here; before, it was only told.
+    /// The local metadata replica has applied the cluster ID. Until then the ID is provisional.
     pub is_stored: bool,
-    /// The cluster's number whatever group 0 says, until it says the same; 0: group 0 decides.
+    /// Overrides the metadata group's cluster ID until the two match; 0 if there is no override.
     pub pinned_id: u64,
-    /// The number of the cluster that has taken this node in, until group 0 says it here; 0: it has.
+    /// The ID of the cluster that admitted this node, until the local metadata replica applies it;
+    /// then 0.
     pub expected_id: u64,
-    /// Where nodes have said themselves that they are: newer than what group 0 keeps, and not kept.
+    /// Addresses that nodes announced directly, which are newer than the stored ones. Not
+    /// persisted.
     pub told: BTreeMap<NodeId, String>,
     /// Addresses of unreachable nodes that other members have passed on. Not persisted.
     pub relayed: BTreeMap<NodeId, String>,
 }
 
 impl Metadata {
-    /// A key has a new value; an empty one removes it. Keys of other parts are none of its business.
+    /// Applies a key's new value; an empty value deletes it. Unrelated keys are ignored.
     fn apply(&mut self, key: &str, value: &Bytes) {
         match key {
             ID_KEY => {
@@ -141,7 +144,7 @@ impl Metadata {
         }
     }
 
-    /// Nodes that are to hold data.
+    /// Nodes that should hold replicas.
     pub fn holders(&self) -> Vec<NodeId> {
         let holds = |status| matches!(status, Status::Joined | Status::Joining);
         self.nodes.iter().filter(|(_, m)| holds(m.status)).map(|(id, _)| *id).collect()
@@ -167,12 +170,12 @@ pub fn removal(node: NodeId) -> (String, Vec<u8>) {
     (format!("{NODE_PREFIX}{}", node.0), Vec::new())
 }
 
-/// The entry that remembers, or forgets, that an operator has removed a node.
+/// The entry that sets or clears a node's removed marker.
 pub(crate) fn removed_entry(node: NodeId, is_removed: bool) -> (String, Vec<u8>) {
     mark(REMOVED_PREFIX, node, is_removed)
 }
 
-/// The entry that says that a node is to lead nothing, or its share again.
+/// The entry that sets or clears a node's drained marker.
 pub(crate) fn drained_entry(node: NodeId, is_drained: bool) -> (String, Vec<u8>) {
     mark(DRAINED_PREFIX, node, is_drained)
 }
@@ -181,8 +184,8 @@ fn mark(prefix: &str, node: NodeId, is_set: bool) -> (String, Vec<u8>) {
     (format!("{prefix}{}", node.0), if is_set { vec![1] } else { Vec::new() })
 }
 
-/// The metadata as the threads of this node share it. Changes are rare; whoever wants to know of
-/// one compares versions.
+/// The metadata shared by this node's threads. Changes are rare; readers detect them by comparing
+/// versions.
 #[derive(Debug, Default)]
 pub struct SharedMetadata {
     metadata: RwLock<Metadata>,
@@ -190,16 +193,17 @@ pub struct SharedMetadata {
 }
 
 impl SharedMetadata {
-    /// Group 0 has applied a key.
+    /// Applies a key committed by the metadata group.
     pub fn apply(&self, key: &str, value: &Bytes) {
         self.change(|metadata| metadata.apply(key, value));
     }
 
-    /// Knows at least this much, before group 0 is here: what another member told.
+    /// Sets provisional metadata, used until the metadata group is replicated here.
     pub fn learn(&self, told: Metadata) {
         self.change(|metadata| {
             if metadata.cluster_id == 0 {
-                // A node that was stopped while it founded its cluster has read these from group 0 already.
+                // A node that restarted during bootstrap has already loaded these from the metadata
+                // group.
                 let own = std::mem::take(metadata);
                 let (login_key, manager_token) = (own.login_key, own.manager_token);
                 *metadata = Metadata { login_key, manager_token, logouts: own.logouts, ..told };
@@ -207,7 +211,7 @@ impl SharedMetadata {
         });
     }
 
-    /// An operator makes a cluster of this node alone: it has another number, whatever group 0 still says.
+    /// For a forced recovery: overrides the cluster ID and drops all other members.
     pub fn pin(&self, cluster_id: u64, own: NodeId) {
         self.change(|metadata| {
             (metadata.cluster_id, metadata.pinned_id) = (cluster_id, cluster_id);
@@ -216,8 +220,8 @@ impl SharedMetadata {
         });
     }
 
-    /// The cluster that has taken this node in has this number. Group 0's log may begin with another: that of the
-    /// cluster of which an operator has made this one.
+    /// Sets the identity of the cluster that admitted this node. The metadata log may start with
+    /// another ID, from before a forced recovery.
     pub fn expect(&self, cluster_id: u64, secret: &[u8]) {
         self.change(|metadata| {
             if (metadata.cluster_id, metadata.is_stored) != (cluster_id, true) {
@@ -229,7 +233,7 @@ impl SharedMetadata {
         });
     }
 
-    /// A node says where it is.
+    /// Records an address that a node announced.
     pub(crate) fn hear_address(&self, node: NodeId, addr: String) {
         self.change(|metadata| {
             metadata.told.insert(node, addr);
@@ -254,12 +258,12 @@ impl SharedMetadata {
         }
     }
 
-    /// Grows with every change.
+    /// Increases with every change.
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// A look at it; short.
+    /// Runs a closure under the read lock. Keep it short.
     pub fn read<T>(&self, look: impl FnOnce(&Metadata) -> T) -> T {
         look(&self.metadata.read().unwrap_or_else(PoisonError::into_inner))
     }
@@ -333,7 +337,7 @@ mod tests {
         joined.learn(Metadata { cluster_id: 9, expected_id: 9, ..Metadata::default() });
         joined.apply(ID_KEY, &number(7));
         assert_eq!(is_in(&joined), (9, false));
-        // Stopped here, it reads the old number from its disk.
+        // After a restart at this point, the node loads the old ID from disk.
         let restarted = SharedMetadata::default();
         restarted.apply(ID_KEY, &number(7));
         restarted.expect(9, b"secret");

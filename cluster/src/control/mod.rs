@@ -1,16 +1,16 @@
-//! The control plane: who belongs to the cluster, how a node begins, and who keeps all slots in shape.
+//! The control plane: cluster membership, node bootstrap and replica placement.
 //!
 //! ```text
-//!   bootstrap ──► founding::decide ──► Found: every shard makes its groups
-//!     │                           └──► Join: a member writes this node into the metadata of group 0
+//!   bootstrap ──► negotiation ──► Bootstrap: every shard creates its groups
+//!     │                      └──► Join: a member registers this node in the metadata group
 //!     ▼
-//!   metadata ◄── keys that group 0 applies      reconcile ──► look ──► plan ──► messages to leaders
+//!   metadata ◄── applied keys      reconcile ──► observe ──► plan ──► requests to leaders
 //! ```
 //!
-//! Other crates get boxed futures: what they await otherwise is compiled once more with each of them.
+//! Futures exposed to other crates are boxed; otherwise each crate would compile them again.
 //!
-//! Each shard has a [`Control`]; what they share is in [`Common`]. Sockets, clocks and the rules are behind [`Host`],
-//! so that the simulator founds, grows and moves clusters with the same code.
+//! Each shard has a [`Control`]; they share a [`ControlShared`]. Sockets, clocks and the core are
+//! behind [`Host`], so the simulator bootstraps, grows and rebalances clusters with the same code.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -76,56 +76,58 @@ pub use self::{
 };
 use crate::{CLUSTER_SLOT, GroupStatus, Runtime, groups::Groups};
 
-/// What all shards of a node share of it.
+/// Control-plane state shared by all shards of a node.
 #[derive(Debug)]
 pub struct Common {
     /// The configuration.
     pub settings: Settings,
-    /// What is known of the cluster.
+    /// The cluster metadata.
     pub metadata: SharedMetadata,
     bootstrap: Bootstrap,
 }
 
 impl Common {
-    /// Of a node that begins.
+    /// Creates the state of a starting node.
     pub fn new(settings: Settings) -> Self {
         Self { settings, metadata: SharedMetadata::default(), bootstrap: Bootstrap::default() }
     }
 
-    /// A member of a cluster dials this node, which belongs to none, as another one: it has lost its disk.
+    /// Records that a cluster member dialled this empty node as a peer, which means that this node
+    /// lost its disk.
     pub fn set_missed_by(&self, node: NodeId, cluster_id: u64) {
         *self.bootstrap.missed_by() = Some((node, cluster_id));
     }
 
-    /// A node that this one has dialled has another number of slots. `is_fixed`: it can't take ours.
+    /// Records that a dialled node has a different Raft group count. `is_fixed`: it cannot adopt
+    /// ours.
     pub fn see_slot_count(&self, slot_count: u16, is_fixed: bool) {
         let seen = if is_fixed { OtherSlots::Fixed } else { OtherSlots::Open };
         self.bootstrap.other_slots().insert(seen(slot_count));
     }
 }
 
-/// A shard's part in the control plane; clones are handles to the same.
+/// A shard's handle to the control plane. Clones share state.
 #[derive(Clone)]
 pub struct Control(Rc<Parts>);
 
 struct Parts {
     host: Rc<dyn Host>,
     common: Arc<Common>,
-    /// The first shard keeps it.
+    /// Maintained by the first shard.
     record: RefCell<NodeRecord>,
-    /// Held while it is written.
+    /// Held while the record is being saved.
     saving: Mutex<()>,
     comparisons: verify::Comparisons,
-    /// Another node was let into a cluster of this one alone, or is about to be.
+    /// This single-node cluster has admitted another node, or is about to.
     admits: Cell<bool>,
-    /// When [`id_times`] are reserved again.
+    /// When to renew the message ID reservation.
     renew_ids_ms: Cell<u64>,
-    /// The cluster does not take this node's addresses, and the operator was told.
+    /// The cluster rejected this node's addresses, and that has been reported.
     is_refused: Cell<bool>,
 }
 
 impl Control {
-    /// The part of one shard.
+    /// Creates the handle for one shard.
     pub fn new(host: Rc<dyn Host>, common: Arc<Common>) -> Self {
         Self(Rc::new(Parts {
             host,
@@ -139,7 +141,7 @@ impl Control {
         }))
     }
 
-    /// The shard around it.
+    /// The hosting shard.
     fn host(&self) -> &dyn Host {
         &*self.0.host
     }
@@ -153,7 +155,7 @@ impl Control {
         &self.0.common.settings
     }
 
-    /// What is known of the cluster.
+    /// The cluster metadata.
     pub fn metadata(&self) -> &SharedMetadata {
         &self.0.common.metadata
     }
@@ -162,7 +164,7 @@ impl Control {
         self.0.host.groups()
     }
 
-    /// Lets time pass on this shard.
+    /// Sleeps on this shard's runtime.
     pub async fn pause(&self, time: Duration) {
         Runtime::sleep(time).await;
     }
@@ -172,7 +174,7 @@ impl Control {
         self.metadata().read(|metadata| metadata.cluster_id != 0)
     }
 
-    /// Whether this node leads group 0 and this shard holds it.
+    /// Whether this shard leads the metadata group.
     fn leads_cluster(&self) -> bool {
         self.groups().is_leading(CLUSTER_SLOT) && !self.groups().is_retiring()
     }
@@ -189,8 +191,8 @@ impl Control {
         self.0.admits.get()
     }
 
-    /// This node is not alone any more: on disk before another one can say that it belongs to the same cluster, or this
-    /// disk would be taken for an old copy.
+    /// Clears the single-node marker. This must be durable before another node can claim the same
+    /// cluster ID, or this disk would be mistaken for an outdated copy.
     async fn admit_others(&self) -> Result<(), String> {
         self.0.admits.set(true);
         if self.record(|record| record.alone_in.is_some()) {
@@ -205,7 +207,7 @@ impl Control {
         Ok(())
     }
 
-    /// Changes what this node keeps of itself, first on disk.
+    /// Updates the node record, on disk first.
     async fn keep_record(&self, change: impl FnOnce(&mut NodeRecord)) -> Result<(), String> {
         let _saving = self.0.saving.lock().await;
         let mut record = self.record(Clone::clone);
@@ -217,8 +219,8 @@ impl Control {
         Ok(())
     }
 
-    /// The metadata has changed: whom to have links with, who is to lead nothing, and what to say at a hello. Nodes
-    /// without a cluster have no links, so that no replica of another cluster can reach them.
+    /// Applies changed metadata to the peer links, the drained set and the handshake identity. A
+    /// node without a cluster has no links, so that replicas of another cluster cannot reach it.
     pub fn follow_metadata(&self) {
         let metadata = self.metadata().read(Clone::clone);
         if metadata.cluster_id == 0 || !self.common().bootstrap.has_read() {
@@ -250,18 +252,18 @@ impl Control {
         }
     }
 
-    /// The links to a member came up: it may not know yet where this node is.
+    /// Sends this node's address to a newly connected member, which may not know it yet.
     pub fn greet(&self, node: NodeId) {
         let Some(addr) = self.settings().addr.clone() else { return };
         let control = self.clone();
         drop(Runtime::spawn(async move {
             let place = Place::Shard(ShardId(0));
-            // An older release does not know the question, and hears of the address from group 0.
+            // An older release rejects this request and learns the address from the metadata group.
             let _ = control.ask(node, place, ControlRequest::Here { addr }, LOOK_MAX).await;
         }));
     }
 
-    /// Asks a shard of a node, this one included.
+    /// Sends a request to a shard of any node, including this one.
     pub async fn ask(
         &self,
         to: NodeId,
@@ -287,7 +289,7 @@ impl Control {
         }
     }
 
-    /// Asks whoever listens at an address, before there are links. Returns who has answered.
+    /// Sends a request to an address, before links exist. Also returns the responder's ID.
     async fn ask_at(
         &self,
         addr: String,
@@ -308,15 +310,15 @@ impl Control {
         ShardId::of(slot, self.settings().shard_count)
     }
 
-    /// Asks the rules.
+    /// Sends a request to the core.
     pub async fn request(&self, to: Target, request: Request) -> Reply {
         self.host().request(to, request).await
     }
 
-    /// Writes keys of group 0.
+    /// Writes keys to the metadata group.
     ///
     /// # Errors
-    /// A text for the operator: no majority of group 0 has answered.
+    /// An operator-facing message if the metadata group has no quorum.
     pub async fn write(
         &self,
         entries: Vec<(String, Vec<u8>)>,
@@ -332,7 +334,7 @@ impl Control {
         }
     }
 
-    /// This shard's replicas, as other nodes are told of them.
+    /// Status reports for this shard's replicas.
     pub fn reports(&self) -> Vec<GroupReport> {
         let (groups, now_ms) = (self.groups(), self.host().now().mono_ms);
         let report = |slot| groups.status(slot).map(|status| report(slot, &status, now_ms));
@@ -340,10 +342,10 @@ impl Control {
     }
 }
 
-/// How long another node may take for an answer about its groups.
+/// Timeout for a status request to another node.
 const LOOK_MAX: Duration = Duration::from_millis(1_000);
 
-/// A group as other nodes are told of it.
+/// Converts a group's status to the form sent to other nodes.
 fn report(slot: SlotId, status: &GroupStatus, now_ms: u64) -> GroupReport {
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     GroupReport {

@@ -1,5 +1,5 @@
-//! What a node keeps for itself, beside the groups: in the log lane, like a vote, so that it is fsynced with them and
-//! as old as they are.
+//! The node record: persistent state that belongs to no group. It is stored in the Raft log store
+//! like a vote, so that it is fsynced and rolled back together with the groups.
 
 use std::collections::BTreeMap;
 
@@ -10,79 +10,81 @@ use serde::{Deserialize, Serialize};
 use super::{founding::Birth, history::Span, message::Recovered};
 use crate::groups::Groups;
 
-/// The place of the record in the log lane: no group has this number.
+/// The pseudo-group under which the record is stored; no real group has this ID.
 const PLACE: u16 = u16::MAX;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct NodeRecord {
-    /// Drawn when the directory was empty.
+    /// The random disk ID, generated when the data directory was empty.
     pub(super) disk: [u8; 32],
-    /// The cluster that this node has agreed to make.
+    /// The cluster that this node has agreed to bootstrap.
     pub(super) agreed: Option<Birth>,
-    /// A cluster whose groups are being made: some may be missing here.
+    /// A bootstrap in progress: some local groups may be missing.
     pub(super) founding: Option<Founding>,
-    /// This node is being made a cluster of its own, until group 0 says so.
+    /// A forced recovery, until the metadata group reflects it.
     pub(super) recovering: Option<Recovering>,
-    /// The cluster that has taken this node in, until group 0 says it here.
+    /// The cluster that admitted this node, until the local metadata replica reflects it.
     pub(super) joined: Option<Joined>,
-    /// The cluster of which this node was the only one, the last time it looked.
+    /// The cluster ID, if this node was the only member when last checked.
     pub(super) alone_in: Option<u64>,
     /// Nodes that were removed from it.
     pub(super) removed: Vec<u64>,
-    /// See [`super::positions`].
+    /// The disk generation; see [`super::positions`].
     pub(super) lives: u64,
-    /// How far others had seen this disk when it was found to have gone back; 0: all its replicas are set back.
+    /// The position that peers had seen when a rollback was detected; 0 once all replicas have
+    /// given up their votes.
     pub(super) gone_back: u64,
-    /// Message ids of this node may stand for times up to this, in Unix ms.
+    /// The end of the message ID reservation, in Unix ms.
     pub(super) ids_until_ms: i64,
-    /// The format of entries that all nodes of the cluster read when this one looked last: they still do, and its
-    /// first entries are written before group 0 says so.
+    /// The last known cluster-wide entry format. It never decreases, and the first entries after a
+    /// restart are written before the metadata group provides it.
     pub(super) format: u8,
-    /// How often this was written.
+    /// How many times the record has been written.
     pub(super) notes: u64,
-    /// How far the disks of other nodes were.
+    /// The last known disk positions of other nodes.
     pub(super) seen: BTreeMap<u64, u64>,
     /// See [`super::history`].
     pub(super) spans: Vec<Span>,
-    /// Generated for each new life; `None`: derived from `disk`.
+    /// Generated for each new disk generation; `None`: derived from `disk`.
     pub(super) lineage: Option<u32>,
     /// The last [`super::Settings::directory_id`] that was known to hold current data.
     pub(super) directory_id: Option<u64>,
 }
 
-/// What a node needs to go on with a cluster of which it has copied nothing yet.
+/// The credentials that a node needs to reconnect before it has replicated anything.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Joined {
     pub(super) cluster_id: u64,
     pub(super) secret: Vec<u8>,
 }
 
-/// How a node becomes a cluster of its own.
+/// The progress of a forced recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Recovering {
-    /// The number of the new cluster.
+    /// The new cluster's ID.
     pub(super) cluster_id: u64,
-    /// What of the old one was there when it began.
+    /// The replicas present when the recovery started.
     pub(super) found: Recovered,
-    /// Every replica stands alone. Nothing is to be repeated: others may have joined since.
+    /// Every group has been reduced to this node. That must not be repeated: others may have joined
+    /// since.
     pub(super) is_done: bool,
 }
 
-/// How the groups of a new cluster are made.
+/// The parameters for creating a new cluster's groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Founding {
-    /// The cluster.
+    /// The cluster's identity.
     pub(super) birth: Birth,
     /// All nodes, with their addresses.
     pub(super) nodes: Vec<(u64, String)>,
-    /// Replicas of each slot.
+    /// Replicas per Raft group.
     pub(super) replica_count: usize,
 }
 
 impl Groups {
-    /// What was saved last; `None`: nothing ever.
+    /// Reads the record; `None` if it was never saved.
     pub(super) async fn read_node_record(&self) -> Result<Option<NodeRecord>, String> {
         let read = self.0.lanes.ask(|lanes, done| lanes.log.load(PLACE, 0, done));
         match read.await {
@@ -97,13 +99,13 @@ impl Groups {
         }
     }
 
-    /// Returns when all that was applied until now is fsynced.
+    /// Waits until all applied state is fsynced.
     pub(super) async fn sync_state(&self) -> Result<(), String> {
         let synced = self.0.lanes.ask(|lanes, done| lanes.state.sync(done));
         synced.await.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Returns when it is fsynced.
+    /// Saves the record and waits for the fsync.
     pub(super) async fn save_node_record(&self, record: &NodeRecord) -> Result<(), String> {
         let bytes = Bytes::from(serde_json::to_vec(record).map_err(|error| error.to_string())?);
         let saved = self.0.lanes.ask(|lanes, done| lanes.log.save_vote(PLACE, bytes, done));

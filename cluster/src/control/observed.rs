@@ -1,4 +1,4 @@
-//! The groups of the cluster as all nodes tell of them.
+//! A cluster-wide view of the Raft groups, assembled from node reports.
 
 use std::collections::BTreeMap;
 
@@ -6,32 +6,32 @@ use jindou_core::id::{NodeId, SlotId};
 
 use super::message::GroupReport;
 
-/// What one node tells.
+/// One node's status.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
     /// Its replicas.
     pub groups: Vec<GroupReport>,
     /// Seconds since it started.
     pub uptime_s: u64,
-    /// What it runs.
+    /// Its version.
     pub version: String,
-    /// The newest format of entries that it reads.
+    /// The newest entry format that it can read.
     pub format: u8,
-    /// What its wall clock showed beyond that of whoever asked, in ms, as far as it said so.
+    /// How far its wall clock is ahead of the requester's, if reported.
     pub clock_ahead_ms: Option<i64>,
 }
 
-/// What is known of the groups, gathered from all nodes that answer.
+/// The status of all groups, collected from the nodes that responded.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
-    /// Nodes that answered.
+    /// Nodes that responded.
     pub nodes: BTreeMap<NodeId, Seen>,
-    /// By slot: what its leader says; slots without a leader are missing.
+    /// Each group's report from its leader. Leaderless groups are absent.
     pub led: BTreeMap<SlotId, GroupReport>,
 }
 
 impl Observed {
-    /// What one node says of its groups.
+    /// Adds a node's report.
     pub fn add(&mut self, node: NodeId, seen: Seen) {
         for group in &seen.groups {
             let slot = SlotId(group.slot);
@@ -44,7 +44,7 @@ impl Observed {
         self.nodes.insert(node, seen);
     }
 
-    /// Whether a node's replica of a slot has lost its log, and so does not vote.
+    /// Whether a node's replica has lost its log and cannot vote.
     pub fn is_non_voting(&self, slot: SlotId, node: NodeId) -> bool {
         let groups = self.nodes.get(&node).into_iter().flat_map(|seen| &seen.groups);
         groups.into_iter().any(|group| group.slot == slot.0 && group.non_voting)
@@ -58,7 +58,7 @@ mod tests {
     #[test]
     fn of_two_that_think_they_lead_the_newer_one_counts() {
         let mut observed = Observed::default();
-        // Somebody with a higher number may still be elected in the same term.
+        // A node with a higher ID can still be elected in the same term.
         for (node, term) in [(1, 3), (3, 3), (2, 3), (4, 2)] {
             let leader = Some(node);
             let group =

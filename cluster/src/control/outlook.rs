@@ -1,4 +1,4 @@
-//! What a cluster lacks to take writes, in words for its operator.
+//! Describes a loss of quorum for operators: which nodes must return before writes resume.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,12 +7,13 @@ use jindou_core::id::{NodeId, SlotId};
 use super::Control;
 
 impl Control {
-    /// What this node's slots lack now, as far as it reaches their voters; `None`: nothing.
+    /// Describes the quorum loss among this node's groups, based on the voters that it can reach;
+    /// `None` if there is none.
     pub async fn outlook(&self) -> Option<String> {
         self.outlook_if(true).await
     }
 
-    /// What they will lack when this node has stopped and nothing else changes.
+    /// Describes the quorum loss that stopping this node would leave.
     pub(super) async fn outlook_without(&self) -> Option<String> {
         self.outlook_if(false).await
     }
@@ -22,9 +23,9 @@ impl Control {
         let observed = self.look().await;
         let alive = observed.nodes.keys().copied().filter(|node| stays || *node != own).collect();
         let groups = observed.nodes.get(&own)?.groups.iter().map(|group| {
-            // A replica that is behind, or was left out, knows the voters of former times.
+            // A lagging or removed replica has an outdated voter set.
             let group = observed.led.get(&SlotId(group.slot)).unwrap_or(group);
-            // A node of another release names one set.
+            // An older release reports only one set.
             let sets = if group.voter_sets.is_empty() {
                 std::slice::from_ref(&group.voters)
             } else {
@@ -37,24 +38,24 @@ impl Control {
                 let empty = voters.iter().copied().filter(is_non_voting).collect();
                 Voters { voters, empty }
             };
-            // While members change, each set needs its majority.
+            // During joint consensus, each set needs a majority.
             sets.iter().map(voters).max_by_key(|voters| voters.lacks(&alive)).unwrap_or_default()
         });
         outlook(&groups.collect::<Vec<_>>(), &alive)
     }
 }
 
-/// Who votes in a group.
+/// The voters of a group.
 #[derive(Clone, Debug, Default)]
 pub struct Voters {
-    /// All of them.
+    /// All voters.
     pub voters: Vec<NodeId>,
-    /// Those whose replica has lost its log: they are there, and don't count.
+    /// Voters that are reachable but have lost their log, and so cannot vote.
     pub empty: Vec<NodeId>,
 }
 
 impl Voters {
-    /// How many of those that are away, or empty, are needed.
+    /// How many unreachable or empty voters must be restored for a quorum.
     fn lacks(&self, alive: &BTreeSet<NodeId>) -> usize {
         let count = self.voters.len();
         if count == 0 {
@@ -64,14 +65,14 @@ impl Voters {
         let lives = |node: &&NodeId| alive.contains(node);
         let living = self.voters.iter().filter(lives).count();
         let knowing = living - self.empty.iter().filter(lives).count();
-        // Those that are empty make up a majority with at least half that are not.
+        // Empty voters count towards a majority if at least half of the set is intact.
         (count / 2 + 1).saturating_sub(living).max(count.div_ceil(2).saturating_sub(knowing))
     }
 }
 
-/// The same for these groups; `None`: each has a majority that lives.
+/// Describes the quorum loss among these groups; `None` if each has a live majority.
 pub fn outlook(groups: &[Voters], alive: &BTreeSet<NodeId>) -> Option<String> {
-    // By what would help: so many of these nodes.
+    // Keyed by remedy: how many of which nodes must return.
     let mut lacking: BTreeMap<(usize, Vec<NodeId>), usize> = BTreeMap::new();
     let mut has_lost = false;
     for group in groups {
@@ -153,7 +154,7 @@ mod tests {
         let text = outlook(&[group], &ids(&[1, 2, 3]).into_iter().collect());
         let wanted = "nothing can be written until node 2 or 3 is back, with the data that it had";
         assert_eq!(text.as_deref(), Some(wanted));
-        // Of two the other one is enough.
+        // With two voters, one intact voter suffices.
         let group = Voters { voters: ids(&[1, 2]), empty: ids(&[2]) };
         assert_eq!(outlook(&[group], &ids(&[1, 2]).into_iter().collect()), None);
     }

@@ -1,4 +1,4 @@
-//! From the metadata and what the groups look like to the next steps.
+//! Plans placement steps from the metadata and the observed state of the groups.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::{
     placement::{self, NodeStatus, Placed, Step},
 };
 
-/// What to change next ([`placement::Observed::next_steps`]).
+/// Returns the next steps ([`placement::Observed::next_steps`]).
 pub(super) fn plan(
     metadata: &Metadata,
     observed: &Observed,
@@ -42,7 +42,8 @@ fn told(observed: &Observed) -> placement::Observed {
     for (slot, group) in &observed.led {
         let voters = group.voters.iter().copied().map(NodeId).collect();
         told.led.insert(*slot, Placed { voters, leader: group.leader.map(NodeId) });
-        // A change that was given up may have left two sets of voters. Every node copies the cluster's own group.
+        // An abandoned change may leave a joint configuration. Learners of the metadata group are
+        // permanent.
         if group.changing || *slot != CLUSTER_SLOT && !group.learners.is_empty() {
             told.copied.insert(*slot);
         }
@@ -104,11 +105,11 @@ mod tests {
         let steps = plan(&three, &observed(&[1, 2, 3], &[3]), |n| n.min(3));
         let voters = vec![NodeId(1), NodeId(2)];
         assert_eq!(steps, [Step::SetVoters { slot: SlotId(0), voters }]);
-        // Without a third node two would have to agree, of which one is away.
+        // The two remaining voters would both be required, and one is unreachable.
         assert_eq!(plan(&three, &observed(&[1, 3], &[3]), |n| n.min(3)), []);
     }
 
-    /// A node that was removed while it joined, and is dead, would hold its copies for ever.
+    /// Otherwise a dead node that was removed while joining would stay a learner forever.
     #[test]
     fn who_copies_a_slot_for_nothing_leaves_it() {
         let mut observed = observed(&[1, 2, 3], &[]);
@@ -157,9 +158,9 @@ mod tests {
         let steps = plan(&three, &observed(&[1, 2, 3], &[]), |n| n.min(3));
         let goes = |to: &NodeId| *to != NodeId(1);
         assert!(matches!(&*steps, [Step::Transfer { slot: SlotId(0), to }] if goes(to)));
-        // Nobody else is there.
+        // No other node is reachable.
         assert_eq!(plan(&three, &observed(&[1], &[]), |n| n.min(3)), []);
-        // The third has just joined, and is drained, too.
+        // Node 3 has just joined and is also drained.
         let mut three = metadata(&[JOINED[0], JOINED[1], (3, Status::Joining)]);
         three.drained.extend([NodeId(1), NodeId(3)]);
         let steps = plan(&three, &observed(&[1, 2, 3], &[]), |n| n.min(3));
@@ -168,7 +169,7 @@ mod tests {
         assert_eq!(plan(&three, &observed(&[1, 2, 3], &[]), |n| n.min(3)), []);
     }
 
-    /// It could take the place of the one that leaves, if it were there.
+    /// It could replace the leaving node if it were reachable.
     #[test]
     fn a_drained_node_that_was_stopped_holds_up_nobody() {
         let leaves = (1, Status::Leaving);

@@ -1,11 +1,11 @@
-//! Whether a disk has gone back in time.
+//! Disk rollback detection.
 //!
-//! A node counts what its log has fsynced. With every ping it tells the others how far that is, and they remember
-//! it. When an old copy of a disk is put back, its node says hello with less than others have heard of it: then it has
-//! forgotten votes and entries that others count on, and is treated like one that lost its disk.
+//! A node's disk position counts its fsynced log writes. Every ping carries it, and peers remember
+//! it. A node restored from an old copy reports a lower position than its peers have seen. It has
+//! then lost votes and entries that they rely on, and is treated as if it had lost its disk.
 //!
-//! The upper bits of a position count how often that has happened, so that each new life of a node is beyond all
-//! former ones.
+//! The upper bits of a position hold the disk generation, which increases after each rollback so
+//! that new positions exceed all earlier ones.
 
 use std::{
     collections::BTreeMap,
@@ -24,30 +24,32 @@ use super::fork_guard::ForkGuard;
 /// Bits of a position that count fsynced writes.
 const WRITTEN_BITS: u32 = 40;
 
-/// The life that a position belongs to.
+/// The disk generation of a position.
 pub(super) fn life_of(position: u64) -> u64 {
     position >> WRITTEN_BITS
 }
 
-/// The position before the first one of a life.
+/// The position that precedes a generation's first write.
 pub(super) fn start_of(life: u64) -> u64 {
     life << WRITTEN_BITS
 }
 
-/// A node view: links ask and tell it on every shard.
+/// The disk positions of this node and its peers, shared by the links of all shards.
 pub struct Positions {
     log: Arc<dyn LogStorage>,
-    /// How often this node has begun anew.
+    /// This node's disk generation.
     lives: AtomicU64,
-    /// Writes that only note such positions. They don't count: notes would call for notes.
+    /// Node record writes. They do not advance the position, or nodes would keep recording each
+    /// other's record writes.
     notes: AtomicU64,
-    /// What was told last. A note counts as such a moment before it is written.
+    /// The highest position reported. Keeps it monotonic, since a record write is counted just
+    /// before it happens.
     told: AtomicU64,
-    /// How far the disks of other nodes were, by their own word.
+    /// The highest position that each peer has reported.
     seen: Mutex<BTreeMap<NodeId, u64>>,
-    /// Who has said so last.
+    /// The peer that last reported a rollback.
     accuser: AtomicU64,
-    /// What another node has seen of this one's disk, and this one's disk does not know of; 0: nothing.
+    /// The highest position that a peer has seen and this disk has lost; 0 if none.
     ahead: AtomicU64,
     pub(super) guard: ForkGuard,
 }
@@ -59,7 +61,7 @@ impl fmt::Debug for Positions {
 }
 
 impl Positions {
-    /// Of a node with this log.
+    /// Tracks the position of this log.
     pub fn new(log: Arc<dyn LogStorage>) -> Self {
         Self {
             log,
@@ -77,11 +79,11 @@ impl Positions {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How far this node's disk is; 0: it does not know.
+    /// This node's disk position; 0 if unknown.
     pub fn own(&self) -> u64 {
         let own = match self.log.written() {
             0 => 0,
-            // One that has noted something, and nothing else, is at 1: its disk may be new, and is known.
+            // A disk with only record writes is at 1: it may be new, but its position is known.
             written => {
                 let written = written.saturating_sub(self.notes.load(Ordering::Acquire)) + 1;
                 self.lives.load(Ordering::Acquire) << WRITTEN_BITS | written
@@ -90,12 +92,12 @@ impl Positions {
         self.told.fetch_max(own, Ordering::AcqRel).max(own)
     }
 
-    /// One more note is about to be written. How many there will be.
+    /// Counts an imminent node record write and returns the new total.
     pub(super) fn count_note(&self) -> u64 {
         self.notes.fetch_add(1, Ordering::AcqRel) + 1
     }
 
-    /// Another node says how far its disk is.
+    /// Records a peer's reported position.
     pub fn see(&self, node: NodeId, position: u64) {
         if position > 0 {
             let mut seen = self.seen();
@@ -104,12 +106,13 @@ impl Positions {
         }
     }
 
-    /// How far the disk of another node was; 0: nothing was heard of it.
+    /// A peer's last known position; 0 if unknown.
     pub fn seen_of(&self, node: NodeId) -> u64 {
         self.seen().get(&node).copied().unwrap_or(0)
     }
 
-    /// Another node says how far this one's disk was. Whether that can be so; if not, this disk has gone back.
+    /// Checks a position that a peer has seen for this node. Returns `false`, and records a
+    /// rollback, if the disk is behind it.
     pub fn bears(&self, from: NodeId, seen: u64) -> bool {
         let own = self.own();
         if own == 0 || seen <= own {
@@ -125,38 +128,38 @@ impl Positions {
         self.ahead.fetch_max(seen, Ordering::AcqRel);
     }
 
-    /// This node was stopped while it set its replicas back.
+    /// Resumes rollback handling that a restart interrupted.
     pub(super) fn resume(&self, ahead: u64) {
         self.ahead.fetch_max(ahead, Ordering::AcqRel);
     }
 
-    /// What this disk should know of and does not; 0: it has not gone back.
+    /// The highest position that this disk has lost; 0 if there is no pending rollback.
     pub fn ahead(&self) -> u64 {
         self.ahead.load(Ordering::Acquire)
     }
 
-    /// Whether this node was there before with another disk, or with more on this one: what its replicas had promised
-    /// then, it does not know.
+    /// Whether this node's disk was ever replaced or rolled back, so that its replicas' earlier
+    /// votes are unknown.
     pub(crate) fn has_forgotten(&self) -> bool {
         self.ahead() != 0 || self.lives.load(Ordering::Acquire) != 0
     }
 
-    /// The number of this node's life; 0: it has forgotten nothing.
+    /// The disk generation, counting a pending rollback; 0 if no state was ever lost.
     pub(crate) fn life(&self) -> u64 {
         if self.ahead() == 0 { self.lives.load(Ordering::Acquire) } else { self.begin_anew() }
     }
 
-    /// The node that has seen more.
+    /// The peer that reported the rollback.
     pub(super) fn ahead_by(&self) -> NodeId {
         NodeId(self.accuser.load(Ordering::Acquire))
     }
 
-    /// This node begins anew, beyond what others have seen of it. Returns the number of its life.
+    /// The first generation beyond every position that peers have seen.
     pub(super) fn begin_anew(&self) -> u64 {
         (self.ahead() >> WRITTEN_BITS) + 1
     }
 
-    /// The number of its life is written down.
+    /// Sets the generation once it is persisted.
     pub(super) fn set_lives(&self, lives: u64) {
         self.lives.store(lives, Ordering::Release);
         if self.own() >= self.ahead() {
@@ -164,13 +167,13 @@ impl Positions {
         }
     }
 
-    /// What was written down: so many notes, the last with this of others.
+    /// Restores the record write count and the peer positions from the node record.
     pub(super) fn restore(&self, notes: u64, noted: &BTreeMap<u64, u64>) {
         self.notes.store(notes, Ordering::Release);
         noted.iter().for_each(|(node, position)| self.see(NodeId(*node), *position));
     }
 
-    /// What is to be written down of others, if there is news.
+    /// The peer positions, if they differ from the persisted ones.
     pub(super) fn news(&self, noted: &BTreeMap<u64, u64>) -> Option<BTreeMap<u64, u64>> {
         let seen: BTreeMap<u64, u64> = self.seen().iter().map(|(node, at)| (node.0, *at)).collect();
         (seen != *noted).then_some(seen)
@@ -208,7 +211,7 @@ pub(super) mod tests {
         assert_eq!(restored.ahead(), 101);
         restored.set_lives(restored.begin_anew());
         assert!(restored.ahead() == 0 && restored.bears(NodeId(1), other.seen_of(NodeId(2))));
-        // Of its former life nothing is ahead of it any more, also when that copy is put back again.
+        // The new generation exceeds the old one, so restoring the same copy again is detected too.
         other.see(NodeId(2), restored.own());
         let again = Positions::new(old);
         assert!(!again.bears(NodeId(1), other.seen_of(NodeId(2))));

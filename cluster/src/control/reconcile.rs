@@ -1,5 +1,5 @@
-//! What the first shard does for as long as the node runs: it keeps this node's entry true, and
-//! where group 0 is led it keeps the cluster in the shape that its nodes call for.
+//! The first shard's reconciliation loop. It keeps this node's metadata entry current and, on the
+//! metadata leader, moves replicas and leadership towards the desired placement.
 
 use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
@@ -23,23 +23,23 @@ use super::{
 };
 use crate::{CLUSTER_SLOT, Node, Runtime, placement::Step};
 
-/// How often it looks while something changes, and while nothing does.
+/// Reconciliation intervals while changes are in progress, and while idle.
 const BUSY_PAUSE: Duration = Duration::from_millis(200);
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
-/// How long a change of members may take: a new replica may have to get all there is.
+/// Timeout for a membership change: a new replica may have to copy all data.
 const CHANGE_MAX: Duration = Duration::from_secs(600);
-/// So long the steps of one look are waited for before the next one.
+/// How long a round waits for its steps before the next round starts.
 const ROUND_MAX: Duration = Duration::from_secs(5);
-/// After so long the configured list is compared with the nodes of the cluster.
+/// Uptime after which `cluster.initNodes` is compared with the actual members.
 const LIST_COMPARED_MS: u64 = 60_000;
-/// Clocks that differ by more are told of.
+/// Greater clock skew is logged.
 const CLOCK_DIFFERENCE_MAX_MS: i64 = 5_000;
 
 impl Control {
-    /// Runs on the first shard for as long as the node does.
+    /// Runs on the first shard for the lifetime of the node.
     ///
     /// # Errors
-    /// The node must end: its disk is of no use.
+    /// The data directory is unusable and the node must exit.
     pub fn reconcile(&self) -> LocalBoxFuture<'_, Result<(), String>> {
         let upkeep = join(self.keep_cluster(), self.discover_addresses());
         let both = select(Box::pin(self.watch()), Box::pin(upkeep));
@@ -52,7 +52,7 @@ impl Control {
     async fn keep_cluster(&self) {
         let (told_clocks, mut has_compared) = (Cell::default(), false);
         loop {
-            // While a cluster grows by its list, the two differ.
+            // The list and the membership differ while listed nodes are still joining.
             let is_settled = self.host().now().mono_ms > LIST_COMPARED_MS;
             has_compared = has_compared || is_settled && self.compare_list();
             let is_busy = if self.leads_cluster() {
@@ -64,7 +64,8 @@ impl Control {
         }
     }
 
-    /// Tells if the configured list names other nodes than the cluster has. Whether both are known.
+    /// Warns if `cluster.initNodes` differs from the membership. Returns whether the membership was
+    /// known.
     fn compare_list(&self) -> bool {
         let listed: BTreeSet<NodeId> =
             self.settings().members.iter().map(|(node, _)| *node).collect();
@@ -88,8 +89,7 @@ impl Control {
         true
     }
 
-    /// Keeps what this node has written down of itself, and tells what the cluster lacks to take writes, as long as it
-    /// does.
+    /// Maintains the node record and reports quorum loss while it lasts.
     async fn watch(&self) -> Result<(), String> {
         let mut was_missing = false;
         loop {
@@ -100,14 +100,16 @@ impl Control {
                 && own.is_some_and(|(_, seen)| seen.groups.iter().all(is_led));
             let is_recovering = self.record(|record| record.recovering.is_some());
             let missing = if is_well || is_recovering { None } else { self.outlook().await };
-            // Others need a moment to answer when this node, or they, have just begun.
+            // Report only after two consecutive checks: nodes are slow to respond just after a
+            // start.
             let lasts = std::mem::replace(&mut was_missing, missing.is_some());
             self.host().set_missing(missing.filter(|_| lasts));
             self.pause(IDLE_PAUSE).await;
         }
     }
 
-    /// This node's addresses may have changed since the cluster heard of them. Whether they have yet to be told.
+    /// Updates this node's addresses in the metadata if they changed. Returns whether an update is
+    /// pending.
     async fn keep_own_entry(&self) -> bool {
         let (is_busy, refused) = self.tell_own_entry().await;
         if self.0.is_refused.replace(refused.is_some()) || refused.is_some() {
@@ -116,7 +118,7 @@ impl Control {
         is_busy
     }
 
-    /// Whether there is something left to tell, and why the cluster does not want to hear it.
+    /// Returns whether an update is pending, and the reason if the cluster rejected it.
     async fn tell_own_entry(&self) -> (bool, Option<String>) {
         let settings = self.settings();
         let Some(addr) = settings.addr.clone() else { return (false, None) };
@@ -145,7 +147,8 @@ impl Control {
         }
     }
 
-    /// One look at the cluster, and the next steps. Whether there was something to do.
+    /// Observes the cluster and runs the next placement steps. Returns whether there was work to
+    /// do.
     async fn keep_shape(&self, told_clocks: &Cell<BTreeSet<NodeId>>) -> bool {
         let metadata = self.metadata().read(Clone::clone);
         if !metadata.is_stored {
@@ -158,7 +161,8 @@ impl Control {
         if steps.is_empty() {
             return self.settle(&metadata, &observed).await;
         }
-        // One that lasts goes on by itself: others must not wait for a replica that copies much, or not at all.
+        // Slow steps continue in the background, so that a large or stuck replica does not block
+        // the others.
         let taken = steps.into_iter().filter_map(|step| self.take(step, &observed));
         let taken: Vec<_> = taken.map(Runtime::spawn).collect();
         match Runtime::timeout(ROUND_MAX, join_all(taken)).await {
@@ -167,11 +171,11 @@ impl Control {
         }
     }
 
-    /// The first leader of group 0 writes down what a cluster begins with. One that has left another cluster forgets
-    /// the nodes of that.
+    /// Writes the initial metadata on the first metadata leader. After a forced recovery, removes
+    /// the former members instead.
     async fn store_metadata(&self, metadata: &Metadata) -> bool {
         if metadata.expected_id != 0 {
-            // It is written already, and applied in a moment.
+            // It is already written and will be applied shortly.
             return true;
         }
         let mut entries = Vec::new();
@@ -191,7 +195,7 @@ impl Control {
                 entries.push((FORMAT_KEY.to_owned(), vec![metadata.format]));
             }
         }
-        // Last: whoever knows it knows the others.
+        // Written last, so that its presence implies the other keys.
         entries.push((ID_KEY.to_owned(), metadata.cluster_id.to_le_bytes().to_vec()));
         if let Err(reason) = self.write(entries, false).await {
             tracing::debug!("the cluster's metadata is not written yet: {reason}");
@@ -199,7 +203,7 @@ impl Control {
         true
     }
 
-    /// What the groups look like, by the word of every node that answers.
+    /// Collects group status from every node that responds.
     pub async fn look(&self) -> Observed {
         let nodes: Vec<NodeId> =
             self.metadata().read(|metadata| metadata.nodes.keys().copied().collect());
@@ -228,13 +232,14 @@ impl Control {
         Some((node, Seen { groups, uptime_s, version, format, clock_ahead_ms }))
     }
 
-    /// Entries that this node's groups have applied: how much a directory holds, about.
+    /// The total of entries applied by this node's groups: a rough measure of its data.
     pub(super) async fn entry_count(&self) -> u64 {
         let own = self.look_at(self.settings().node).await;
         own.map_or(0, |(_, seen)| seen.groups.iter().map(|group| group.applied).sum())
     }
 
-    /// Asks the leader of a slot for a step; `None`: it has none. Whether the step was taken.
+    /// Sends a step to its group's leader; `None` if there is none. The future yields whether the
+    /// step succeeded.
     fn take(&self, step: Step, observed: &Observed) -> Option<impl Future<Output = bool> + use<>> {
         let (slot, request) = match step {
             Step::SetVoters { slot, voters } => {
@@ -259,10 +264,10 @@ impl Control {
         })
     }
 
-    /// Everything has its place: nodes that came are in, nodes that left are gone.
+    /// Once placement has converged, completes joins, removals and format upgrades.
     async fn settle(&self, metadata: &Metadata, observed: &Observed) -> bool {
         if observed.led.len() <= usize::from(self.settings().slot_count) {
-            // Not all groups were seen: who knows what they look like.
+            // Some groups did not report, so their membership is unknown.
             return false;
         }
         let seated: BTreeSet<NodeId> = observed
@@ -303,7 +308,7 @@ impl Control {
         true
     }
 
-    /// A replica that was away when it was left out stands for election again and again.
+    /// Closes replicas that were removed while unreachable, which would otherwise campaign forever.
     async fn close_left_out(&self, observed: &Observed) {
         let mut requests = Vec::new();
         for (node, seen) in &observed.nodes {
@@ -322,7 +327,7 @@ impl Control {
         join_all(requests).await;
     }
 
-    /// Every node reads the metadata: those that have no vote in group 0 copy it.
+    /// Every node reads the metadata, so makes all non-voters learners of the metadata group.
     async fn keep_learners(&self, metadata: &Metadata, observed: &Observed) {
         let Some(group) = observed.led.get(&CLUSTER_SLOT) else { return };
         let wanted: Vec<(NodeId, Node)> = metadata
@@ -344,7 +349,7 @@ impl Control {
     }
 }
 
-/// Tells once of each node whose clock is far from this one's: times of messages and log-ins rest on clocks.
+/// Warns once per node about clock skew, which affects message timestamps and logins.
 fn tell_clocks(observed: &Observed, told: &Cell<BTreeSet<NodeId>>) {
     let mut known = told.take();
     for (node, seen) in &observed.nodes {
@@ -362,8 +367,8 @@ fn tell_clocks(observed: &Observed, told: &Cell<BTreeSet<NodeId>>) {
     told.set(known);
 }
 
-/// The format of entries that may be written now, if it is later than what is known: that of the
-/// node that reads least, once each has said what it reads.
+/// The newest entry format that all nodes can read, if all have reported and it is newer than the
+/// current one.
 fn format_of_all(metadata: &Metadata, observed: &Observed) -> Option<u8> {
     let formats = metadata.nodes.keys().map(|node| Some(observed.nodes.get(node)?.format));
     let format = formats.collect::<Option<Vec<u8>>>()?.into_iter().min()?;

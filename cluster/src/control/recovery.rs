@@ -1,4 +1,4 @@
-//! What a node does about a disk that has gone back, and about a majority that is lost for ever.
+//! Recovery from a disk rollback and from permanent quorum loss.
 
 use std::collections::BTreeSet;
 
@@ -20,17 +20,17 @@ use super::{
 use crate::{CLUSTER_SLOT, placement};
 
 impl Control {
-    /// Asks every shard of this node.
+    /// Sends a request to every local shard.
     pub(super) async fn ask_shards(&self, request: ControlRequest) -> Vec<ControlResponse> {
         let own = self.settings().node;
         let shards = (0..self.settings().shard_count).map(|shard| Place::Shard(ShardId(shard)));
         join_all(shards.map(|shard| self.ask(own, shard, request.clone(), LOOK_MAX))).await
     }
 
-    /// Keeps what this node has on disk of itself: on the first shard, every now and then.
+    /// Updates the node record. Runs periodically on the first shard.
     ///
     /// # Errors
-    /// This node must end, and not begin again on this disk.
+    /// The node must exit and must not restart on this data directory.
     pub(super) async fn tend_record(&self) -> Result<(), String> {
         let own = self.settings().node;
         let (was_alone_in, was_format) = self.record(|record| (record.alone_in, record.format));
@@ -45,7 +45,7 @@ impl Control {
             (alone_in, removed, knows_others, metadata.format.max(was_format))
         });
         if knows_others {
-            // Should they leave again, this node is alone again.
+            // If they leave, this becomes a single-node cluster again.
             self.0.admits.set(false);
         }
         if self.host().positions().ahead() != 0 && alone_in.is_some() {
@@ -60,7 +60,7 @@ impl Control {
         });
         if is_news {
             self.keep(|record| {
-                // Another node may have been let in since the look.
+                // Another node may have been admitted since the metadata was read.
                 record.alone_in = alone_in.filter(|_| !self.admits());
                 (record.removed, record.format) = (removed, format);
             })
@@ -75,8 +75,9 @@ impl Control {
         Ok(())
     }
 
-    /// What group 0 says of this node's cluster need not stand in the record, too. It has to be fsynced first: after a
-    /// crash nobody lets a node in that does not know its cluster's secret.
+    /// Clears bootstrap, join and recovery state from the record once the metadata group has it.
+    /// The metadata must be fsynced first: peers would reject a node that lost the cluster secret
+    /// in a crash.
     async fn forget_beginnings(&self) {
         let has_founded =
             self.record(|record| record.founding.is_some()) && self.has_all_groups().await;
@@ -97,7 +98,7 @@ impl Control {
         }
     }
 
-    /// Writes down how far the disks of other nodes are.
+    /// Persists the peers' disk positions.
     pub(super) async fn note_positions(&self) {
         let positions = self.host().positions();
         let (seen, spans) = (self.record(|record| positions.news(&record.seen)), positions.spans());
@@ -110,7 +111,7 @@ impl Control {
         }
     }
 
-    /// Whether the groups that this node makes for a new cluster are on disk, and have a leader's word.
+    /// Whether all local groups of a new cluster are on disk and have an entry from a leader.
     async fn has_all_groups(&self) -> bool {
         let Some(founding) = self.record(|record| record.founding.clone()) else { return true };
         let own = self.settings();
@@ -127,8 +128,8 @@ impl Control {
             && self.metadata().read(|metadata| metadata.is_stored)
     }
 
-    /// Others have seen this disk further than it is: an old copy was put back. What its replicas promised and stored
-    /// since then they do not know, so they must not vote before they were taken in anew.
+    /// Handles a pending rollback, in which peers have seen this disk at a later position. The
+    /// replicas have lost votes and entries, so they must not vote until they are re-added.
     pub(super) async fn begin_anew_if_gone_back(&self) -> Result<(), String> {
         let positions = self.host().positions().clone();
         let (own, ahead) = (positions.own(), positions.ahead());
@@ -143,7 +144,7 @@ impl Control {
                  {own:#x}. An old copy was put back, or it has lost what it had fsynced. Its replicas do not vote \
                  until the others have taken them in anew, which goes by itself while a majority is there"
             );
-            // Should the node stop in the middle of this, it goes on with it when it begins again.
+            // Persisted first, so that a restart resumes the handling.
             self.keep_record(|record| (record.gone_back, record.founding) = (ahead, None)).await?;
             for response in self.ask_shards(ControlRequest::Distrust).await {
                 if let ControlResponse::Failed { reason, .. } = response {
@@ -166,18 +167,18 @@ impl Control {
         Ok(())
     }
 
-    /// An operator says that the majority is lost for ever: this node becomes a cluster of its own, with what it has.
-    /// On the first shard.
+    /// Forced recovery after permanent quorum loss, at an operator's request: turns this node into
+    /// a single-node cluster with its local data. Runs on the first shard.
     pub(super) async fn recover(&self) -> ControlResponse {
         if self.record(|record| record.recovering.is_none()) {
-            // A node that answers late is not lost, and nobody gets back what this gives up.
+            // Check several times: a slow node is not lost, and recovery is irreversible.
             let mut missing = None;
             for _ in 0..3 {
                 missing = self.outlook().await;
                 if missing.is_none() {
                     break;
                 }
-                // Links that were given up a moment ago refuse at once.
+                // Requests on recently closed links fail immediately.
                 self.pause(LOOK_MAX).await;
             }
             let Some(missing) = missing else {
@@ -198,7 +199,7 @@ impl Control {
         }
     }
 
-    /// Writes down what is there, and ends the links with nodes of the old cluster.
+    /// Records which replicas exist, and closes the links to the old cluster.
     async fn begin_recovery(&self) -> Result<(), String> {
         let own = self.settings();
         let (_, seen) = self.look_at(own.node).await.ok_or("this node does not answer")?;
@@ -224,7 +225,8 @@ impl Control {
         Ok(())
     }
 
-    /// Makes every replica stand alone, as far as that is not done. Returns what was there; `None`: it is done.
+    /// Makes this node the only member of every group. Returns the report, or `None` if no recovery
+    /// is pending.
     pub(super) async fn finish_recovery(&self) -> Result<Option<Recovered>, String> {
         let recovering = self.record(|record| record.recovering.clone());
         let Some(recovering) = recovering.filter(|recovering| !recovering.is_done) else {
@@ -248,7 +250,7 @@ impl Control {
         Ok(Some(found))
     }
 
-    /// The part of one shard.
+    /// Recovers this shard's groups.
     pub(super) async fn recover_shard(&self) -> ControlResponse {
         let own = self.settings();
         let is_own = |slot: &SlotId| self.shard_of(*slot) == self.host().shard();
@@ -262,7 +264,7 @@ impl Control {
         ControlResponse::Done
     }
 
-    /// The other nodes that group 0 still names.
+    /// The other nodes that the metadata group still lists.
     pub(super) async fn others_in_metadata(&self) -> Result<Vec<NodeId>, String> {
         let request = Request::ReadClusterKeys { prefix: String::new() };
         match self.request(Target::Slot(CLUSTER_SLOT), request).await {
@@ -282,7 +284,7 @@ impl Control {
     }
 }
 
-/// Slots by their numbers, for a log line.
+/// Formats Raft group IDs for a log line.
 fn named(slots: &[u16]) -> String {
     let name = |slot: &u16| match SlotId(*slot) {
         CLUSTER_SLOT => "the cluster's own".to_owned(),

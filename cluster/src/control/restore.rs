@@ -23,7 +23,8 @@ impl Control {
         Ok(())
     }
 
-    /// Before the first link: a copy of a data directory may be outdated, which only the other members can tell.
+    /// Runs before the first link. A copied data directory may be outdated, which only the other
+    /// members can detect.
     pub(super) fn isolate_if_copied(&self) {
         let recorded = self.record(|record| record.directory_id);
         if recorded.is_some() && recorded != self.settings().directory_id {

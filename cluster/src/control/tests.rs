@@ -1,10 +1,10 @@
-//! What the tests of the control plane share.
+//! Shared helpers for control-plane tests.
 
 use jindou_core::id::NodeId;
 
 use super::Settings;
 
-/// A node of a list of two.
+/// Settings for one of two initial nodes.
 pub(super) fn settings(node: u64) -> Settings {
     Settings {
         node: NodeId(node),

@@ -1,7 +1,8 @@
-//! Compares the replicas of a slot at one log index (G16).
+//! Compares the replicas of a Raft group at one log index (G16).
 //!
-//! The leader pauses applying on its followers, picks the highest index that any replica has reached, and has each hash
-//! its state there. Followers keep acknowledging appends and the leader does not wait for them, so writes continue.
+//! The leader pauses applying on its followers, picks the highest index that any replica has
+//! reached, and has each hash its state there. Followers keep acknowledging appends and the leader
+//! does not wait for them, so writes continue.
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
@@ -23,15 +24,15 @@ use crate::Runtime;
 
 /// After this time a request gets [`ControlResponse::Pending`]. Repeating it joins the same comparison.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
-/// A hash reads the whole slot. If the node fails, its link ends the wait at once.
+/// A hash reads the group's whole state. If the node fails, its link ends the wait at once.
 const HASH_TIMEOUT: Duration = Duration::from_hours(6);
 
-/// The comparisons in progress on a shard: at most one for each slot.
+/// The comparisons in progress on a shard: at most one per group.
 pub(super) type Comparisons =
     RefCell<BTreeMap<SlotId, Shared<LocalBoxFuture<'static, ControlResponse>>>>;
 
 impl Control {
-    /// Has the leader of a slot compare its replicas.
+    /// Has a group's leader compare its replicas.
     pub fn verify(&self, slot: SlotId) -> LocalBoxFuture<'_, ControlResponse> {
         Box::pin(async move {
             let Some(leader) = self.host().router().leader(slot) else {

@@ -1,4 +1,4 @@
-//! From what the nodes tell of their groups to the next steps.
+//! Chooses the placement steps that are safe given the observed cluster state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,30 +7,30 @@ use jindou_core::id::{NodeId, SlotId};
 use super::{NodeStatus, Placed, Step, next_steps};
 use crate::CLUSTER_SLOT;
 
-/// Changes that are under way at a time.
+/// The maximum number of concurrent changes.
 const STEP_COUNT_MAX: usize = 8;
 
-/// The groups as all nodes that answer tell of them.
+/// The placement reported by the reachable nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
-    /// What the leader of each slot says; slots without a leader are missing.
+    /// Each group's placement according to its leader. Leaderless groups are absent.
     pub led: BTreeMap<SlotId, Placed>,
-    /// Nodes that answered.
+    /// Nodes that responded.
     pub answering: BTreeSet<NodeId>,
-    /// Nodes that stop.
+    /// Nodes that should not receive leadership.
     pub retiring: BTreeSet<NodeId>,
-    /// Replicas that may not vote, because they began with nothing.
+    /// Replicas that may not vote because they started empty.
     pub non_voting: BTreeSet<(SlotId, NodeId)>,
-    /// Slots that somebody copies who is no voter: to become one, or because a change was given up; and those with two sets of voters.
+    /// Groups in joint consensus, or with a learner that is awaiting promotion or left over from an
+    /// abandoned change.
     pub copied: BTreeSet<SlotId>,
 }
 
 impl Observed {
-    /// What to change next; nothing: everything has its place, or whoever would have to take a
-    /// place does not answer.
+    /// Returns the next steps: none if placement has converged or the target nodes are unreachable.
     ///
-    /// A replica that began with nothing may not vote before it was left out and taken in anew
-    /// ([`crate::Groups::receive`]), so leaving it out comes first.
+    /// A replica that started empty may not vote until it is removed and re-added
+    /// ([`crate::Groups::receive`]), so its removal comes first.
     pub fn next_steps(
         &self,
         nodes: &BTreeMap<NodeId, NodeStatus>,
@@ -60,7 +60,7 @@ impl Observed {
         };
         let nodes = nodes.iter().map(seen).collect();
         steps.extend(next_steps(&nodes, replica_count, &slots, STEP_COUNT_MAX));
-        // What is to be copied has a step of its own, or is on its way. Who copies beside that, leaves.
+        // A learner that is still needed has a step of its own. Remove the others.
         let is_wanted = |slot: &SlotId| steps.iter().any(|step| step.slot() == *slot);
         let left: Vec<SlotId> =
             self.copied.iter().copied().filter(|slot| !is_wanted(slot)).collect();
@@ -68,7 +68,7 @@ impl Observed {
         steps.extend(left.into_iter().filter_map(same));
         steps.retain(|step| match step {
             Step::Transfer { to, .. } => answers(to) && !self.retiring.contains(to),
-            // A set of voters whose majority is away could not even be left again.
+            // A voter set without a reachable majority could never be changed again.
             Step::SetVoters { slot, voters } => {
                 let before = slots.get(slot).map_or(&[][..], |placed| &placed.voters);
                 let alive = voters.iter().filter(|voter| answers(voter)).count();

@@ -1,9 +1,9 @@
-//! What to change next so that every slot has its replicas where they belong, evenly.
+//! Plans the steps that repair and rebalance replica placement.
 //!
-//! A pure function of what there is: the controller asks it again after every change, so it keeps no
-//! plan and survives a new controller. Each slot takes one step at a time and each step exchanges at
-//! most one voter, so that a majority of the voters before is always among those after. First what is
-//! missing or must go, then the balance of replicas, and only when nothing else is left, leaders.
+//! The planner is a pure function of the current state and is rerun after every change, so it
+//! survives a change of controller. Each group takes one step at a time and each step replaces at
+//! most one voter, so a majority of the old voters always remains. Missing and misplaced replicas
+//! come first, then replica balance, and leader balance last.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,30 +12,30 @@ use jindou_core::id::{NodeId, SlotId};
 use super::CLUSTER_VOTER_COUNT_MAX;
 use crate::types::CLUSTER_SLOT;
 
-/// What may be placed on a node.
+/// A node's eligibility for placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeStatus {
-    /// New: gets its share.
+    /// A new node, which receives its share of replicas.
     Joining,
     /// A member.
     Joined,
-    /// A member that does not answer: it keeps what it has, and gets nothing.
+    /// An unreachable member. It keeps its replicas and receives no more.
     Away,
-    /// A member that is to lead nothing: an operator wants to stop it. It keeps what it has, and gets copies of
-    /// what no other node can take.
+    /// A member excluded from leadership so that it can be stopped. It keeps its replicas, and
+    /// receives those that no other node can take.
     Drained,
-    /// Gives away everything that it holds.
+    /// All of its replicas move to other nodes.
     Leaving,
-    /// Will not come back: what it held is made anew on others.
+    /// Permanently gone; its replicas are rebuilt on other nodes.
     Removed,
 }
 
-/// Where a slot is.
+/// A group's current placement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placed {
     /// Its voters.
     pub voters: Vec<NodeId>,
-    /// Who leads it, if known.
+    /// Its leader, if known.
     pub leader: Option<NodeId>,
 }
 
@@ -45,16 +45,16 @@ pub enum Step {
     /// Make these the voters ([`crate::Groups::change_voters`] on the leader).
     SetVoters {
         slot: SlotId,
-        /// All of them; one may be new, one may be gone.
+        /// The complete set, with at most one voter added and one removed.
         voters: Vec<NodeId>,
     },
-    /// Let another voter lead ([`crate::Groups::transfer`] on the leader).
+    /// Transfer leadership ([`crate::Groups::transfer`] on the leader).
     Transfer { slot: SlotId, to: NodeId },
 }
 
-/// The next steps, at most `step_count_max`, at most one for each slot. None: everything is in place,
-/// replicas and leaders each within one of even. A node that `nodes` does not know counts as removed.
-/// The cluster's own group ([`CLUSTER_SLOT`]) has up to five voters and takes no part in the balance.
+/// Returns up to `step_count_max` steps, at most one per group. None are returned once replica and
+/// leader counts are each balanced to within one. Nodes missing from `nodes` count as removed. The
+/// metadata group ([`METADATA_GROUP`]) has up to five voters and is excluded from balancing.
 pub fn next_steps(
     nodes: &BTreeMap<NodeId, NodeStatus>,
     replica_count: usize,
@@ -85,14 +85,14 @@ pub fn next_steps(
 }
 
 struct Plan {
-    /// Nodes that are to hold data.
+    /// Nodes that should hold replicas.
     usable: BTreeSet<NodeId>,
-    /// Those of them that can get what a slot lacks.
+    /// The usable nodes that are reachable, and so can receive a missing replica.
     present: BTreeSet<NodeId>,
-    /// Those of these that get their share, and lead.
+    /// The reachable nodes that are not drained: the targets for rebalancing and leadership.
     takers: BTreeSet<NodeId>,
     replica_count: usize,
-    /// As it is, with the steps taken.
+    /// The placement after the steps planned so far.
     slots: BTreeMap<SlotId, Placed>,
     steps: Vec<Step>,
 }
@@ -103,7 +103,7 @@ impl Plan {
         count.min(self.usable.len())
     }
 
-    /// Replicas of slots on each usable node.
+    /// The replica count of each usable node.
     fn load(&self) -> BTreeMap<NodeId, usize> {
         self.count(|placed| placed.voters.clone())
     }
@@ -130,8 +130,8 @@ impl Plan {
         }
     }
 
-    /// Slots with too few voters, too many, or some that must go. The cluster's own group is first: nodes know
-    /// each other by it.
+    /// Fixes groups with too few, too many or misplaced voters. The metadata group comes first,
+    /// because nodes discover each other through it.
     fn repair(&mut self, step_count_max: usize) {
         let mut slots: Vec<SlotId> = self.slots.keys().copied().collect();
         slots.sort_by_key(|slot| *slot != CLUSTER_SLOT);
@@ -148,7 +148,7 @@ impl Plan {
     fn repaired(&self, slot: SlotId) -> Option<Vec<NodeId>> {
         let placed = self.slots.get(&slot)?;
         let mut voters = placed.voters.clone();
-        // A slot without voters is one of which nothing is known.
+        // An empty voter list means that the group's state is unknown.
         if voters.is_empty() {
             return None;
         }
@@ -158,12 +158,12 @@ impl Plan {
         let misplaced = voters.iter().position(|id| !self.usable.contains(id));
         let burden = |id: &&NodeId| (!self.takers.contains(id), load_of(id));
         let free = self.present.iter().filter(|id| !voters.contains(id)).min_by_key(burden);
-        // Whoever is to go stays until the one that is away can take its place.
+        // A leaving voter stays until the unreachable node can replace it.
         let is_needed = free.is_none()
             && voters.len() <= wanted
             && self.usable.iter().any(|id| !voters.contains(id));
         match (misplaced, free) {
-            // The only voter must not go before another has its log.
+            // A sole voter must stay until another has its log.
             (Some(_), Some(new)) if voters.len() == 1 => voters.push(*new),
             (Some(place), Some(new)) if voters.len() <= wanted => {
                 *voters.get_mut(place)? = *new;
@@ -212,8 +212,8 @@ impl Plan {
         }
     }
 
-    /// Leaders that must go, then those of which a node has too many. A slot's leader can only go to
-    /// one of its voters, so a surplus may have to move over several nodes.
+    /// Moves leadership off ineligible nodes, then off overloaded ones. Leadership can only move to
+    /// a voter, so a surplus may have to pass through several nodes.
     fn spread_leaders(&mut self, step_count_max: usize) {
         while self.steps.len() < step_count_max {
             let Some((slot, to)) = self.misled().or_else(|| self.surplus()) else { return };
@@ -239,9 +239,9 @@ impl Plan {
         })
     }
 
-    /// The last move on the shortest way from a node that leads too many to one that leads fewer by two
-    /// or more. Either it makes the numbers more even, or it keeps them and leaves a shorter way: whoever
-    /// gives in it leads more than whoever takes, or the way would have ended there.
+    /// The last transfer on the shortest path from an overloaded node to one that leads at least
+    /// two fewer groups. It either improves the balance or shortens the path: its source leads more
+    /// groups than its target, or the path would have ended there.
     fn surplus(&self) -> Option<(SlotId, NodeId)> {
         let leads = self.count(|placed| placed.leader);
         let mut by_count: Vec<(NodeId, usize)> = leads.iter().map(|(id, n)| (*id, *n)).collect();
@@ -280,7 +280,7 @@ impl Plan {
 }
 
 impl Step {
-    /// The slot that the step changes.
+    /// The group that the step changes.
     pub fn slot(&self) -> SlotId {
         match self {
             Self::SetVoters { slot, .. } | Self::Transfer { slot, .. } => *slot,
@@ -318,7 +318,7 @@ mod tests {
                 assert!(gone * 2 <= placed.voters.len(), "a majority stays: {placed:?} {step:?}");
                 assert_eq!(voters.iter().collect::<BTreeSet<_>>().len(), voters.len());
                 placed.voters.clone_from(voters);
-                // Whoever leads and leaves hands over to any of the others.
+                // A removed leader transfers leadership to any remaining voter.
                 if !placed.leader.is_some_and(|leader| voters.contains(&leader)) {
                     placed.leader = voters.last().copied();
                 }
@@ -331,7 +331,7 @@ mod tests {
         }
     }
 
-    /// Follows the plan to its end. Returns the voters that were added.
+    /// Applies steps until the plan converges. Returns the number of voters added.
     fn run(nodes: &Nodes, replica_count: usize, slots: &mut Slots) -> usize {
         let mut added = 0;
         for _ in 0..2_000 {
@@ -455,7 +455,7 @@ mod tests {
             let had = before.get(slot).unwrap().voters.contains(&NodeId(5));
             assert!(had || !placed.voters.contains(&NodeId(5)));
         }
-        // With nobody else to take its place, who leaves stays until the other is back.
+        // Without another replacement, the leaving node stays until the unreachable one returns.
         let mut slots = placed(64, &[1, 2, 3].map(NodeId), 3);
         let mut nodes = joined(1..=2);
         nodes.extend([(NodeId(3), NodeStatus::Leaving), (NodeId(4), NodeStatus::Away)]);
@@ -469,7 +469,7 @@ mod tests {
         let mut slots = placed(64, &ids, 3);
         let own = Placed { voters: ids.clone(), leader: Some(NodeId(3)) };
         slots.insert(CLUSTER_SLOT, own);
-        // Nobody else has this one.
+        // This group has no other replica.
         let only = Placed { voters: vec![NodeId(3)], leader: Some(NodeId(3)) };
         slots.insert(SlotId(0), only.clone());
         let mut nodes = joined(1..=2);
@@ -479,7 +479,7 @@ mod tests {
         assert_eq!((led(3), led(1) + led(2)), (0, 65));
         assert!(led(1).abs_diff(led(2)) <= 2);
         assert!(slots.values().all(|placed| placed.voters.contains(&NodeId(3))));
-        // With one copy of each slot there is nobody to lead its own, and the others' stay.
+        // With one replica per group, leadership cannot move.
         let mut slots = placed(6, &ids, 1);
         assert_eq!(run(&nodes, 1, &mut slots), 0);
         assert_eq!(slots.get(&SlotId(2)), Some(&only));
@@ -507,7 +507,7 @@ mod tests {
         run(&nodes, 3, &mut slots);
         assert_eq!([1, 2, 3, 4].map(|id| copies(&slots, id)), [64, 0, 64, 64]);
         assert!(leads_nothing(&slots, 1));
-        // With a fifth node there is somebody else.
+        // A fifth node is preferred.
         let mut slots = placed(64, &[2, 3, 4].map(NodeId), 3);
         nodes.insert(NodeId(5), NodeStatus::Joined);
         run(&nodes, 3, &mut slots);

@@ -1,4 +1,4 @@
-//! Moments, of the real clock or of a simulation's.
+//! Instants on the real or simulated clock.
 
 use std::{
     ops::{Add, AddAssign, Sub, SubAssign},
@@ -8,23 +8,23 @@ use std::{
 
 use super::SIMULATION;
 
-/// A moment on this thread's clock.
+/// An instant on this thread's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Instant(time::Instant);
 
-/// What a simulation's clocks count from.
+/// The origin of simulated clocks.
 fn origin() -> time::Instant {
     static ORIGIN: OnceLock<time::Instant> = OnceLock::new();
     *ORIGIN.get_or_init(time::Instant::now)
 }
 
 impl Instant {
-    /// On a simulation's clock.
+    /// Converts to simulated time.
     pub(super) fn to_ns(self) -> u64 {
         u64::try_from(self.0.saturating_duration_since(origin()).as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// On the real clock.
+    /// Converts to real time.
     pub(super) fn to_real(self) -> time::Instant {
         self.0
     }

@@ -1,4 +1,4 @@
-//! The end of a task, for whoever waits for it.
+//! Join handles for spawned tasks.
 
 use std::{
     cell::RefCell,
@@ -9,7 +9,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// Ends when a task has. Dropping it leaves the task running.
+/// Resolves to a task's result. Dropping it detaches the task.
 pub struct JoinHandle<T>(Rc<RefCell<Joined<T>>>);
 
 struct Joined<T> {
@@ -17,7 +17,7 @@ struct Joined<T> {
     waiting: Option<Waker>,
 }
 
-/// A task that leaves its result to a handle.
+/// Wraps a future in a task that passes its result to a handle.
 pub(super) fn task<F>(work: F) -> (impl Future<Output = ()> + 'static, JoinHandle<F::Output>)
 where
     F: Future + 'static,

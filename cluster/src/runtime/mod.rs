@@ -1,10 +1,10 @@
-//! openraft's runtime on a shard: monoio's, with channels that know that all of them stay on one thread.
+//! openraft's runtime on a shard: monoio with single-threaded channels.
 //!
-//! openraft tells its state on some twenty channels for each entry. Those of tokio take a lock or more each time, for
-//! threads that are not there.
+//! openraft publishes its state on about twenty channels per entry. tokio's channels would take at
+//! least one needless lock each time.
 //!
-//! On a thread that calls [`simulate`] time and tasks are the simulation's. So openraft is compiled once, for nodes and
-//! simulations alike.
+//! On a thread that calls [`simulate`], the simulation provides time and tasks. So openraft is
+//! compiled once for both nodes and simulations.
 
 mod instant;
 mod join;
@@ -27,17 +27,17 @@ use self::{
     watch::LocalWatch,
 };
 
-/// Time, tasks and dice of a simulation. Times are nanoseconds of the clock of whoever asks.
+/// The clock, tasks and RNG of a simulation. Times are nanoseconds on the caller's clock.
 pub trait Simulation {
-    /// The time.
+    /// The current time.
     fn now_ns(&self) -> u64;
-    /// Runs a task beside the caller.
+    /// Spawns a task.
     fn spawn(&self, task: LocalBoxFuture<'static, ()>);
-    /// Ends when the clock shows this time.
+    /// Sleeps until the given time.
     fn sleep_until(&self, at_ns: u64) -> LocalBoxFuture<'static, ()>;
-    /// A throw of the dice.
+    /// Generates a random number.
     fn draw(&self) -> u64;
-    /// Runs a task to its end, in a simulation of its own.
+    /// Runs a task to completion in a new simulation.
     fn block_on(&self, task: LocalBoxFuture<'_, ()>);
 }
 
@@ -45,12 +45,12 @@ thread_local! {
     static SIMULATION: Cell<Option<&'static dyn Simulation>> = const { Cell::new(None) };
 }
 
-/// From here on this thread lives in a simulation.
+/// Switches this thread to a simulation.
 pub fn simulate(simulation: &'static dyn Simulation) {
     SIMULATION.set(Some(simulation));
 }
 
-/// Starts a task that nobody waits for.
+/// Spawns a detached task.
 pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) {
     match SIMULATION.get() {
         Some(simulation) => simulation.spawn(Box::pin(task)),
@@ -58,7 +58,7 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) {
     }
 }
 
-/// See the module.
+/// openraft's runtime, backed by monoio or a simulation.
 #[derive(Debug)]
 pub struct Runtime(Option<MonoioRuntime>);
 

@@ -1,4 +1,4 @@
-//! A bounded queue between tasks: those who find it full get their places in the order in which they came.
+//! A bounded single-threaded channel. Blocked senders proceed in FIFO order.
 
 use std::{
     cell::RefCell,
@@ -11,7 +11,7 @@ use std::{
 
 use openraft_rt::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, SendError, TryRecvError};
 
-/// How many places an empty queue keeps: a group may never see another burst.
+/// The capacity that an empty queue retains: a group may never see another burst.
 const KEEP_COUNT_MAX: usize = 64;
 
 /// [`Mpsc`] within a thread.
@@ -25,19 +25,19 @@ struct Queue<T> {
     /// The receiver is gone.
     is_closed: bool,
     receiver: Option<Waker>,
-    /// Senders that found it full, by ticket.
+    /// Blocked senders, by ticket.
     waiting: VecDeque<(u64, Waker)>,
     ticket_next: u64,
 }
 
 impl<T> Queue<T> {
-    /// Whether something can be put in by who has this ticket, or by who has none.
+    /// Whether a sender with this ticket, or without one, may enqueue.
     fn has_room(&self, ticket: Option<u64>) -> bool {
         let first = self.waiting.front().map(|(first, _)| *first);
         self.items.len() < self.count_max && (first.is_none() || first == ticket)
     }
 
-    /// Whom to wake because there is room.
+    /// The sender to wake, if there is capacity.
     fn next_sender(&self) -> Option<Waker> {
         let (_, waker) = self.waiting.front()?;
         (self.items.len() < self.count_max).then(|| waker.clone())
@@ -46,14 +46,14 @@ impl<T> Queue<T> {
 
 type Shared<T> = Rc<RefCell<Queue<T>>>;
 
-/// A sender that waits for its place.
+/// A sender waiting for capacity.
 struct Turn<'a, T> {
     queue: &'a Shared<T>,
     ticket: Option<u64>,
 }
 
 impl<T> Turn<'_, T> {
-    /// Ready when there is room, or nobody is there who would take it.
+    /// Ready when there is capacity or the receiver is gone.
     fn poll(&mut self, context: &Context<'_>) -> Poll<()> {
         let queue = &mut *self.queue.borrow_mut();
         if queue.is_closed || queue.has_room(self.ticket) {
@@ -115,14 +115,15 @@ impl Mpsc for LocalMpsc {
 }
 
 impl<T> MpscSender<LocalMpsc, T> for Sender<T> {
-    /// No `async fn`: that would have room for the item twice.
+    /// Not an `async fn`, whose future would reserve space for the item twice.
     fn send(&self, msg: T) -> impl Future<Output = Result<(), SendError<T>>> {
         let mut waiting = Some((Turn { queue: &self.0, ticket: None }, msg));
         poll_fn(move |context| {
             if let Some((turn, _)) = &mut waiting {
                 ready!(turn.poll(context));
             }
-            // The turn ends when the item is in: whoever is next would find no room before.
+            // Drop the waiter only after enqueueing, so that the next sender is woken only if
+            // capacity remains.
             let Some((_turn, msg)) = waiting.take() else { return Poll::Ready(Ok(())) };
             let receiver = {
                 let mut queue = self.0.borrow_mut();
@@ -221,7 +222,7 @@ impl<T> Drop for Receiver<T> {
             queue.is_closed = true;
             (mem::take(&mut queue.items), mem::take(&mut queue.waiting), queue.receiver.take())
         };
-        // What was sent may answer when it is dropped, and use the queue.
+        // Dropping an item may send a response that uses this queue.
         drop((items, receiver));
         for (_, sender) in senders {
             sender.wake();

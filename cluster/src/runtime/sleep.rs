@@ -1,4 +1,4 @@
-//! Timers, of monoio or of a simulation.
+//! Timers backed by monoio or a simulation.
 
 use std::{
     future::Future,
@@ -11,13 +11,13 @@ use pin_project_lite::pin_project;
 
 use super::{Instant, SIMULATION};
 
-/// Ends at a moment, and wakes whoever has polled it last.
+/// Completes at a deadline and wakes the task that polled it last.
 pub struct Sleep {
     deadline: Instant,
-    /// Boxed, since a timer of monoio takes 640 bytes: openraft copies the room for all that it may wait for with each of
-    /// its commands.
+    /// Boxed, because a monoio timer takes 640 bytes and openraft copies its whole future for each
+    /// command.
     timer: LocalBoxFuture<'static, ()>,
-    /// Names the task that the timer will wake.
+    /// Identifies the task that the timer will wake.
     task: Option<*const ()>,
 }
 
@@ -35,7 +35,8 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        // A timer of monoio keeps the first waker that it sees. A future that was begun before it had a task would sleep for ever.
+        // A monoio timer keeps its first waker, so a future polled before it was spawned would
+        // sleep forever.
         let task = context.waker().data();
         if self.task.is_some_and(|known| known != task) {
             *self = Self::until(self.deadline);
@@ -45,13 +46,13 @@ impl Future for Sleep {
     }
 }
 
-/// The time was over first.
+/// The timeout expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the time is over")]
 pub struct Elapsed;
 
 pin_project! {
-    /// A future with a bound on its time.
+    /// A future with a timeout.
     pub struct Timeout<F> {
         #[pin]
         work: F,

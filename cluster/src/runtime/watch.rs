@@ -1,4 +1,4 @@
-//! The newest value of something, and a wake-up for those who wait for a newer one.
+//! A single-threaded watch channel: holds the latest value and wakes receivers when it changes.
 
 use std::{
     cell::{Cell, Ref, RefCell},
@@ -16,7 +16,7 @@ pub struct LocalWatch;
 
 struct Shared<T> {
     value: RefCell<T>,
-    /// Counts the values.
+    /// Incremented on each change.
     version: Cell<u64>,
     sender_count: Cell<usize>,
     receiver_count: Cell<usize>,
@@ -26,7 +26,7 @@ struct Shared<T> {
 }
 
 impl<T> Shared<T> {
-    /// Wakes all who wait. What a waker does or drops may use this channel.
+    /// Wakes all waiters. Running or dropping a waker may re-enter this channel.
     fn wake(&self) {
         if !self.waiting.borrow().is_empty() {
             for (_, waker) in self.waiting.take() {
@@ -48,7 +48,7 @@ pub struct Sender<T>(Rc<Shared<T>>);
 pub struct Receiver<T> {
     shared: Rc<Shared<T>>,
     id: u64,
-    /// The last value that it has seen.
+    /// The last version seen.
     seen: u64,
 }
 

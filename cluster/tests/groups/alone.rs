@@ -1,4 +1,4 @@
-//! A cluster of one: the same code as many, with nobody else there.
+//! Single-node clusters.
 
 use std::{
     cell::Cell,
@@ -34,7 +34,7 @@ fn lanes() -> (Arc<MemoryLog>, Arc<MemoryState>) {
     (Arc::new(MemoryLog::new()), Arc::new(MemoryState::new()))
 }
 
-/// A node whose disk takes nothing while the cell is set.
+/// A node whose writes fail while the cell is set.
 fn breakable() -> (TestNode, Rc<Cell<bool>>) {
     let broken = Rc::new(Cell::new(false));
     let is_broken = broken.clone();
@@ -48,7 +48,7 @@ fn breakable() -> (TestNode, Rc<Cell<bool>>) {
     (meddled(log, state, meddle), broken)
 }
 
-/// What a shard must have after these proposals.
+/// The expected count and hash after these proposals.
 fn expected(proposals: impl IntoIterator<Item = u64>, size: usize) -> (u64, u64) {
     let mut toy = Toy::default();
     for proposal in proposals {
@@ -98,7 +98,7 @@ fn entries_are_committed_in_the_order_of_the_proposals() {
     });
 }
 
-/// A state lane that loses what comes after a point, as a power cut does with what was not synced.
+/// A state store that drops writes beyond an index, like a power loss before fsync.
 struct Forgetful {
     inner: MemoryState,
     remembered: AtomicU64,
@@ -269,7 +269,7 @@ fn a_failed_fsync_stops_the_group_and_fails_its_proposals() {
         until("it has stopped", || node.groups.failed() == 1).await;
         assert!(!node.is_leading(SLOT));
         assert_eq!((node.groups.ready(), node.router.ready()), (0, 0));
-        // Even if the lane would answer well again.
+        // The group stays failed even after the disk recovers.
         broken.set(false);
         node.groups.propose(SLOT, 3, entry(3, 100));
         until("it fails", || node.failed().len() == 4).await;
@@ -292,7 +292,7 @@ fn a_read_that_fails_for_want_of_something_is_tried_again() {
             if is_short { Err(StorageError::Read("too many open files".into())) } else { answer }
         });
         let (log, state) = lanes();
-        // Nothing of the log stays in memory.
+        // Disable the log tail cache.
         let options = Options { tail_size_max: 0, ..Options::default() };
         let node = TestNode::start(1, Disk::in_memory(log, state), NoPeers, options, meddle);
         node.open_alone(&[SLOT]).await;
@@ -345,7 +345,7 @@ fn the_log_is_purged_up_to_the_durable_state_and_a_restart_needs_no_more() {
         let node = node(lanes.0, lanes.1);
         node.open_alone(&[SLOT]).await;
         until("it leads", || node.is_leading(SLOT)).await;
-        // A log that has grown by many bytes keeps fewer.
+        // A fast-growing log retains fewer entries.
         for (round, (size, kept)) in (0..).zip(SIZES.into_iter().zip([64, 4, 64])) {
             for proposal in round * 500..(round + 1) * 500 {
                 node.groups.propose(SLOT, proposal, entry(proposal, size));
@@ -379,7 +379,7 @@ fn the_log_is_purged_up_to_the_durable_state_and_a_restart_needs_no_more() {
     });
 }
 
-/// A lone node writes its log without openraft, which has to know all of it before members change.
+/// A single node bypasses openraft, which must catch up with the log before a membership change.
 #[test]
 fn a_change_of_members_goes_on_where_a_lone_node_has_written() {
     liveness(async || {
@@ -392,7 +392,7 @@ fn a_change_of_members_goes_on_where_a_lone_node_has_written() {
             for proposal in round * 100..(round + 1) * 100 {
                 node.groups.propose(SLOT, proposal, entry(proposal, 64));
             }
-            // Half of them come while proposals are under way.
+            // Half of the changes start with proposals in flight.
             if round % 2 == 0 {
                 until("committed", || node.count(SLOT) == (round + 1) * 100).await;
             }
@@ -406,7 +406,7 @@ fn a_change_of_members_goes_on_where_a_lone_node_has_written() {
     });
 }
 
-/// Whoever asks for a change may go away at any moment, and the change comes all the same.
+/// The caller may be cancelled at any point, and the change may still complete.
 #[test]
 fn a_change_that_nobody_waits_for_any_more_loses_no_entry() {
     liveness(async || {
@@ -428,7 +428,7 @@ fn a_change_that_nobody_waits_for_any_more_loses_no_entry() {
             node.groups.propose(SLOT, polls + 1, entry(polls + 1, 64));
             until("committed", || node.count(SLOT) == polls + 2).await;
             assert_eq!(summary(&node.toy(SLOT)), expected(0..polls + 2, 64));
-            // What is in the log is what was applied.
+            // The log matches the applied state.
             let log = node.groups.log_page(SLOT, 0..1_000).await.unwrap();
             let entries = log.iter().filter(|item| matches!(item.content, LogContent::Entry(_)));
             let changes = log.iter().filter(|item| item.content == LogContent::Members);
@@ -451,7 +451,7 @@ fn a_slot_is_closed_while_its_members_were_to_change() {
                 node.groups.propose(SLOT, proposal, entry(proposal, 64));
             }
             until("committed", || node.count(SLOT) == (round + 1) * 10).await;
-            // Whoever asks has no patience.
+            // Cancel the request after one poll.
             let asked = Box::pin(node.groups.set_learners(SLOT, &[])).now_or_never();
             assert!(asked.is_none());
             Runtime::sleep(Duration::from_micros(100 * round)).await;

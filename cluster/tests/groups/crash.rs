@@ -1,4 +1,4 @@
-//! kill -9 while entries are being written, over and over on one data directory.
+//! Repeatedly kills a writing process with SIGKILL and reopens its data directory.
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +17,7 @@ use jindou_storage::{Outcome, Storage, StorageOptions, wait};
 const SLOTS: [SlotId; 4] = [SlotId(0), SlotId(1), SlotId(17), SlotId(63)];
 const DIR: &str = "JINDOU_CRASH_TEST_DIR";
 const SIZE: usize = 300;
-/// What a victim says before it may die: with the last count of each slot, 30 entries are confirmed.
+/// Progress lines to read before the kill. By then each group has committed 30 entries.
 const TOLD_COUNT: usize = 7 * SLOTS.len();
 
 fn open(path: &Path) -> Storage {
@@ -43,8 +43,8 @@ async fn boot(storage: &Storage) -> TestNode {
     node
 }
 
-/// Not a test of its own: the process that is killed. Writes to all slots and says on standard
-/// output how many entries of which slot are confirmed; every other moment the log is purged.
+/// The child process that is killed, not a test. It writes to all groups, prints each group's
+/// committed count, and periodically purges the log.
 #[test]
 fn victim() {
     let Some(path) = std::env::var_os(DIR).map(PathBuf::from) else {
@@ -53,7 +53,7 @@ fn victim() {
     liveness(async move || {
         let storage = open(&path);
         let node = boot(&storage).await;
-        // The test's name may stand in the first line.
+        // The first line may start with the test's name.
         println!();
         for round in 0.. {
             let counts = SLOTS.map(|slot| node.count(slot));

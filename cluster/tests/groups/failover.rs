@@ -1,4 +1,4 @@
-//! Leaders that die, are cut off, or go in good order.
+//! Failover after crashes and partitions, and graceful leadership transfer.
 
 use std::{
     cell::Cell,
@@ -15,7 +15,7 @@ fn slots(count: u16) -> Vec<SlotId> {
 }
 
 impl Cluster {
-    /// Waits until every slot has a leader that serves, with a lease.
+    /// Waits until every group has a serving leader with a lease.
     async fn all_led(&self) {
         until("all slots are led", || {
             self.slots.iter().all(|slot| {
@@ -108,7 +108,7 @@ fn a_lease_ends_before_another_is_elected() {
                         .all(|slot| cluster.leaders_of(*slot).iter().any(|leader| *leader != cut))
                 })
                 .await;
-                // Nobody answers the one that is cut off: it must not serve.
+                // The partitioned node gets no acknowledgements, so it must not serve.
                 let now_ms = cluster.now_ms();
                 let leased = slots.iter().any(|slot| cluster.lease_ms(cut, *slot) > now_ms);
                 assert!(!leased);
@@ -136,8 +136,8 @@ fn a_node_that_has_just_started_helps_nobody_at_once() {
         let elections = || cluster.nodes[&third].groups.elections();
         let before = elections();
         until("the third stands, alone", || elections() > before).await;
-        // What it promised before it started it does not know: the third can't win with its help
-        // before every such promise has ended.
+        // The restarted node does not know its earlier promises, so it cannot vote until they must
+        // have expired.
         let start = Instant::now();
         cluster.boot(other).await;
         cluster.leader().await;
@@ -209,13 +209,13 @@ fn a_node_that_stops_takes_nothing_over() {
         cluster.nodes[&old].groups.hand_over().await;
         let new = cluster.leader().await;
         assert_ne!(new, old);
-        // Whoever keeps leaders even would like to give it back.
+        // The rebalancer would try to move leadership back.
         let groups = cluster.nodes[&new].groups.clone();
         let term = groups.status(SLOT).unwrap().term;
         let error = groups.transfer(SLOT, NodeId(old)).await.unwrap_err();
         assert!(matches!(error, MembershipError::Unwilling(..)), "{error}");
         assert!(cluster.nodes[&new].is_leading(SLOT));
-        // The third one stops too: it finds out who would not, and takes the other.
+        // The new leader stops too. The old one rejects the transfer, so it picks the third node.
         let third = 6 - old - new;
         assert!(cluster.nodes[&old].groups.status(SLOT).unwrap().retiring);
         groups.hand_over().await;
@@ -262,7 +262,7 @@ fn a_drained_node_takes_over_only_if_there_is_no_other() {
     });
 }
 
-/// The others know their leader from their disks alone. It lives, and can lead no more.
+/// The followers know their leader only from disk. Its node is alive but can no longer lead.
 #[test]
 fn a_leader_that_lost_its_directory_while_all_were_down_is_replaced() {
     liveness(async || {
@@ -273,7 +273,7 @@ fn a_leader_that_lost_its_directory_while_all_were_down_is_replaced() {
             cluster.kill(id).await;
         }
         cluster.lanes.remove(&leader);
-        // As nodes see it whose processes have never met: nobody has been there before.
+        // The new processes have no record of earlier incarnations.
         cluster.world.borrow_mut().incarnations.clear();
         for id in 1..=3 {
             cluster.boot(id).await;
@@ -290,7 +290,7 @@ fn nodes_that_stop_together_do_not_wait_for_each_other() {
     liveness(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(5).await;
-        // Naps are counted in place of time: a stall of the machine holds them up as well.
+        // Count timer ticks instead of wall time, so that a stalled machine does not fail the test.
         let naps = Rc::new(Cell::new(0));
         let count = naps.clone();
         drop(Runtime::spawn(async move {
@@ -302,7 +302,7 @@ fn nodes_that_stop_together_do_not_wait_for_each_other() {
         let all: Vec<_> = (1..=3).map(|id| cluster.nodes[&id].groups.clone()).collect();
         futures::future::join_all(all.iter().map(|groups| groups.hand_over())).await;
         assert!(naps.get() < 150, "{} naps of 10 ms", naps.get());
-        // Whoever leads still does.
+        // The leader still serves.
         cluster.write(5).await;
     });
 }

@@ -1,5 +1,5 @@
-//! Groups of replicas with everything around them that a test can hold: one program, because each
-//! would build openraft anew.
+//! Integration tests of Raft groups with mock shards and links. They share one binary, because each
+//! binary would compile openraft again.
 
 #![expect(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! Replicas that come, go, and lose what they had.
+//! Adding and removing replicas, and rejoining after disk loss or rollback.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ impl Cluster {
         self.nodes[&id].groups.status(SLOT)
     }
 
-    /// Makes these nodes the voters, whoever leads meanwhile.
+    /// Sets the voters, retrying across leader changes.
     async fn set_voters(&self, ids: &[u64]) {
         let desired: Vec<_> = ids.iter().copied().map(member).collect();
         for _ in 0..20 {
@@ -60,7 +60,7 @@ fn a_fourth_node_takes_the_place_of_each_of_three() {
             cluster.write(20).await;
             assert!(voters.iter().all(|id| cluster.status(*id).unwrap().may_vote));
         }
-        // It is a cluster like any other.
+        // Failover still works.
         let leader = cluster.leader().await;
         cluster.kill(leader).await;
         cluster.write(20).await;
@@ -148,7 +148,7 @@ async fn wiped(restarts: bool) {
         cluster.boot(wiped).await;
     }
     assert!(!cluster.status(wiped).unwrap().may_vote);
-    // Its voice would make a majority, but it does not know what it said before.
+    // Its vote would complete a majority, but it has lost its earlier votes.
     cluster.kill(leader).await;
     Runtime::sleep(Duration::from_millis(2_500)).await;
     assert!(cluster.leaders().is_empty());
@@ -156,7 +156,7 @@ async fn wiped(restarts: bool) {
     let leader = cluster.leader().await;
     assert_ne!(leader, wiped);
     cluster.write(10).await;
-    // Out of the voters, and in again.
+    // Remove it from the voters and re-add it.
     let rest: Vec<u64> = (1..=3).filter(|id| *id != wiped).collect();
     cluster.set_voters(&rest).await;
     cluster.set_voters(&[1, 2, 3]).await;
@@ -166,7 +166,7 @@ async fn wiped(restarts: bool) {
     cluster.write(10).await;
 }
 
-/// What it has copied then ends in the time when it was the only voter.
+/// Its partial log ends at a membership in which it was the only voter.
 #[test]
 fn an_emptied_founder_that_is_stopped_while_it_copies_does_not_lead_alone() {
     liveness(async || {
@@ -188,7 +188,7 @@ fn an_emptied_founder_that_is_stopped_while_it_copies_does_not_lead_alone() {
             if end < Some(2_000) {
                 break;
             }
-            // After a stall all of it is there at once.
+            // After a stall the whole log may arrive at once.
             assert!(attempt < 100, "{end:?}");
             cluster.lanes.remove(&1);
         }
@@ -210,7 +210,7 @@ fn a_disk_that_has_gone_back_gets_no_vote_by_making_the_groups_of_its_cluster_ag
         let groups = cluster.nodes[&old].groups.clone();
         groups.distrust().await.unwrap();
         cluster.nodes[&leader].groups.peer(NodeId(old), true);
-        // What it is given until then may be lost.
+        // Proposals made before the fencing may be lost.
         until("refused", || cluster.status(leader).unwrap().term > before).await;
         let members = (1..=3).map(member).collect();
         groups.bootstrap_placed(&[SLOT], &members, 3).await.unwrap();
@@ -227,7 +227,8 @@ fn g2_a_leader_of_before_commits_nothing_with_a_disk_that_has_gone_back() {
         let leader = cluster.leader().await;
         let before = cluster.status(leader).unwrap().term;
         let groups = cluster.nodes[&(leader % 3 + 1)].groups.clone();
-        // The third hears nothing: the leader has a majority only with the replica that has forgotten its votes.
+        // With the third node down, the leader's majority depends on the replica that lost its
+        // votes.
         cluster.kill((leader + 1) % 3 + 1).await;
         groups.distrust().await.unwrap();
         cluster.nodes[&leader].groups.peer(NodeId(leader % 3 + 1), true);
@@ -260,7 +261,7 @@ fn g2_a_leader_of_before_commits_nothing_with_an_empty_disk() {
         cluster.empty(emptied);
         cluster.world.borrow_mut().cut.remove(&NodeId(before));
         cluster.boot(emptied).await;
-        // In the place of what is acknowledged.
+        // This entry would overwrite an acknowledged one.
         cluster.nodes[&before].groups.propose(SLOT, 999, entry(999, 500));
         until("refused", || {
             let status = cluster.status(before).unwrap();
@@ -331,7 +332,7 @@ fn two_nodes_go_on_when_the_disk_of_one_has_gone_back() {
         let term = cluster.status(leader).unwrap().term;
         let groups = cluster.nodes[&(3 - leader)].groups.clone();
         groups.distrust().await.unwrap();
-        // As when its node has started: the leader speaks, and hears of it.
+        // Simulate a reconnect: the leader sends a heartbeat and sees the fencing vote.
         cluster.nodes[&leader].groups.peer(NodeId(3 - leader), true);
         until("refused, and elected again", || {
             let status = cluster.status(leader).unwrap();
@@ -342,7 +343,7 @@ fn two_nodes_go_on_when_the_disk_of_one_has_gone_back() {
     });
 }
 
-/// The others follow it for as long as its node lives.
+/// Its followers would not campaign while its node is alive.
 #[test]
 fn a_leader_whose_disk_has_gone_back_lets_another_lead() {
     liveness(async || {
@@ -355,7 +356,7 @@ fn a_leader_whose_disk_has_gone_back_lets_another_lead() {
     });
 }
 
-/// Its voice counts among the two of before, and the third is no majority with the other.
+/// The old two-voter set needs the wiped node, so the other two do not form a joint majority.
 #[test]
 fn two_become_three_also_if_their_leader_loses_its_disk_meanwhile() {
     liveness(async || {

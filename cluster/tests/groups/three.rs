@@ -1,4 +1,4 @@
-//! Replicas in one thread: the code of one node, over links that are function calls.
+//! Replication, catch-up and snapshots with three replicas.
 
 use std::time::{Duration, Instant};
 
@@ -77,7 +77,7 @@ async fn snapshot_for_a_late_follower(on_disk: bool, ballast: usize) {
     cluster.write(500).await;
     cluster.sync();
     until("purged", || cluster.first_index(leader) > 500).await;
-    // Whoever gets a snapshot first is not made leader.
+    // A follower that needs a snapshot cannot receive leadership.
     let groups = cluster.nodes[&cluster.leader().await].groups.clone();
     let error = groups.transfer(SLOT, NodeId(late)).await.unwrap_err();
     assert!(error.to_string().contains("a snapshot first"), "{error}");
@@ -90,18 +90,18 @@ async fn snapshot_for_a_late_follower(on_disk: bool, ballast: usize) {
     cluster.write(100).await;
     let hashes: Vec<_> = cluster.nodes.values().map(hash).collect();
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
-    // What it got is as good as the rest: it can lead.
+    // The restored replica takes part in a failover.
     let leader = cluster.leader().await;
     cluster.kill(leader).await;
     cluster.write(100).await;
-    // And restart.
+    // It also survives a restart.
     cluster.kill(late).await;
     cluster.boot(leader).await;
     cluster.boot(late).await;
     cluster.write(100).await;
 }
 
-/// Of all rows of the slot in the state store.
+/// Hashes the group's rows in the state store.
 fn hash(node: &TestNode) -> u128 {
     match wait(|done| node.state.hash(SLOT, done)) {
         Ok(Outcome::Hash(hash)) => hash,
@@ -154,8 +154,8 @@ fn a_commit_is_told_with_the_next_entries() {
     });
 }
 
-/// The frames of a second and a half in which this thread ran all the time. After a stall leaders ask
-/// who follows them still, so the half second before is without one too.
+/// Counts the frames in 1.5 s during which this thread never stalled. Leaders send heartbeats after
+/// a stall, so the preceding 0.5 s must be free of stalls too.
 async fn frames_of_a_calm_time(cluster: &Cluster) -> usize {
     let frames = || cluster.world.borrow().frames;
     let (mut before, mut naps) = (frames(), 0);
@@ -181,7 +181,7 @@ fn an_idle_group_says_nothing_and_takes_a_proposal_at_once() {
         cluster.propose(leader);
         until("it is committed", || cluster.has_all(leader)).await;
         eprintln!("committed after {:?}", start.elapsed());
-        // The followers hear of it without another proposal.
+        // The followers learn of the commit without another proposal.
         cluster.settled().await;
         eprintln!("known to all after {:?}", start.elapsed());
         assert_eq!(cluster.nodes[&leader].failed(), []);

@@ -1,82 +1,81 @@
-//! What entries do to the conversations of users.
+//! Replicated changes to conversations and device cursors.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::AsText;
 use crate::id::{ChannelId, Name};
 
-/// A user's conversation row, as one slot asks another to change it.
+/// A change to a user's conversation row, sent from one Raft group to another.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ConversationChange {
     #[rkyv(with = AsText)]
     pub uid: Name,
-    /// Of which channel.
     pub channel: ChannelId,
     pub action: ConversationAction,
 }
 
-/// What happens to a conversation row (docs/messages.md#conversations).
+/// An update to a conversation row (docs/messages.md#conversations).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ConversationAction {
-    /// A row with this read position, if there is none.
+    /// Creates the row if it does not exist.
     OpenIfAbsent {
         /// The read position of a new row.
         read_to: u64,
     },
-    /// The read position is this, whatever it was; the deletion mark stays.
+    /// Overwrites the read position and keeps the deletion mark.
     Reopen { read_to: u64 },
-    /// The read position moves up to this, never back. A row is made if `read_to` > 0.
+    /// Advances the read position. Creates a missing row if `read_to` > 0.
     ReadTo { read_to: u64 },
     /// Messages up to this seq are hidden; only an existing row changes.
     DeleteTo {
         /// The last hidden seq.
         seq: u64,
     },
-    /// The row goes.
+    /// Deletes the row.
     Remove,
-    /// The read position moves up to this, never back; only an existing row changes.
+    /// Advances the read position of an existing row.
     AckTo { read_to: u64 },
-    /// The user is a member from now on: everything up to `read_to` is read, and the channel's
-    /// commands of before are none of its business.
+    /// The user joined. Messages up to `read_to` count as read, and earlier command messages are
+    /// skipped.
     Join { read_to: u64 },
-    /// The user is no member any more: the conversation goes, and the row for the channel's commands.
+    /// The user left. Removes the conversation and the command message cursor.
     Leave,
     /// An existing row is hidden until [`Self::Show`] or [`Self::Join`].
     Hide,
-    /// A hidden row is seen again, as it was.
+    /// Unhides a row without changing it.
     Show,
-    /// The user is a recipient of the commands of this channel, and those up to `read_to` were sent before: a
-    /// row with this read position, if there is none.
+    /// Creates a missing command message cursor. Messages up to `read_to` were sent before the user
+    /// became a recipient.
     Begin {
         /// The read position of a new row.
         read_to: u64,
     },
 }
 
-/// Something becomes of the commands of a user on one of its devices.
+/// A change to one device's command message cursors.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct DeviceChange {
     #[rkyv(with = AsText)]
     pub uid: Name,
-    /// The id with which the device connects.
+    /// The device ID sent in CONNECT.
     #[rkyv(with = AsText)]
     pub device_id: Name,
     pub action: DeviceAction,
 }
 
-/// What becomes of the commands. All but the first need a device that has asked before.
+/// A cursor update. All but `Register` require a registered device.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum DeviceAction {
-    /// The device asks for them: from now on it has positions of its own.
+    /// The device requested command messages and has its own cursors from now on.
     Ask,
-    /// They were fetched up to these positions; earlier positions are void.
+    /// Records how far the device has fetched, replacing the previous fetch.
     MarkFetched {
         /// By command channel.
         positions: Vec<(ChannelId, u64)>,
     },
-    /// The device has got what it fetched.
+    /// Acknowledges the last fetch.
     AckFetched,
-    /// The device has got one that was pushed to it.
+    /// Acknowledges one pushed command message.
     Acknowledge {
         /// The command channel.
         channel: ChannelId,
@@ -85,7 +84,7 @@ pub enum DeviceAction {
 }
 
 impl DeviceChange {
-    /// About how many bytes it takes.
+    /// The approximate size in bytes.
     pub fn size(&self) -> usize {
         let channels = match &self.action {
             DeviceAction::MarkFetched { positions } => {
@@ -99,7 +98,7 @@ impl DeviceChange {
 }
 
 impl ConversationAction {
-    /// The first format of entries that has it.
+    /// The first entry format that has this action.
     pub(super) fn format(self) -> u8 {
         match self {
             Self::OpenIfAbsent { .. }

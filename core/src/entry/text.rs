@@ -1,4 +1,4 @@
-//! Shared text in archived entries: a [`Name`] is stored as a string.
+//! rkyv `with` adapters for [`Name`], `Arc` and `usize` fields.
 
 use std::{ops::Deref, sync::Arc};
 
@@ -92,11 +92,11 @@ impl<D: Fallible + ?Sized> DeserializeWith<ArchivedVec<ArchivedString>, Vec<Name
     }
 }
 
-/// Archives names with a time each.
+/// Archives (name, timestamp) pairs.
 #[derive(Debug)]
 pub struct NamedTimes;
 
-/// A name with a time.
+/// A name and a timestamp.
 #[derive(Archive, Serialize, Deserialize)]
 pub struct NamedTime {
     #[rkyv(with = AsText)]
@@ -166,7 +166,7 @@ impl<D: Fallible + ?Sized> DeserializeWith<Archived<Vec<NamedTime>>, Vec<(Name, 
     }
 }
 
-/// Archives a shared value as the value.
+/// Archives an `Arc<T>` as `T`.
 #[derive(Debug)]
 pub struct Shared;
 
@@ -226,7 +226,7 @@ impl<D: Fallible + ?Sized> DeserializeWith<ArchivedVec<ArchivedString>, Arc<[Nam
     }
 }
 
-/// Archives a count in 64 bits on every machine; one that does not fit is the largest.
+/// Archives a `usize` as 64 bits on every platform, saturating on overflow.
 #[derive(Debug)]
 pub struct AsCount;
 

@@ -1,4 +1,4 @@
-//! What another shard must take in order, and exactly as far as it says.
+//! Delivery batches: ordered, acknowledged work for another shard.
 
 use std::sync::Arc;
 
@@ -12,28 +12,26 @@ use crate::{
     message::SharedMessage,
 };
 
-/// Connections of one shard, kept like [`Parts`].
+/// Connections of one shard, stored inline like [`Parts`].
 pub type Conns = SmallVec<[ConnId; 2]>;
 
-/// What a shard must take in order, and exactly as far as it says.
+/// The payload of a delivery batch.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Content {
-    /// To the home of these uids.
+    /// To the presence owner of these uids.
     Deliver {
         #[rkyv(with = Shared)]
         message: SharedMessage,
         /// The recipients.
         parts: Parts,
-        /// Who gets no RECV.
         except: Except,
     },
-    /// To the slot of a base channel: deliver a command message to its recipients.
+    /// To the leader of a base channel: deliver a command message to its recipients.
     FanOut {
         /// The message of the command channel.
         #[rkyv(with = Shared)]
         message: SharedMessage,
         base: ChannelId,
-        /// Who gets no RECV.
         except: Except,
     },
     /// To the shard of these connections.
@@ -42,18 +40,18 @@ pub enum Content {
         message: SharedMessage,
         conns: Conns,
     },
-    /// To the session's shard: it ends, with this DISCONNECT text or without a frame.
+    /// To the session's shard: close the session.
     Kick {
         conn: ConnId,
-        /// The text; `None`: no frame.
+        /// The DISCONNECT reason; `None` closes without a frame.
         #[rkyv(with = with::Map<AsText>)]
         text: Option<Name>,
     },
-    /// To a shard that was away: pushes to these sessions went by, or may have. They end, without
-    /// a frame, so that their clients come again and read.
+    /// To a shard that was unreachable: these sessions may have missed pushes. They are closed
+    /// without a frame, so that their clients reconnect and sync.
     EndSessions {
         conns: Vec<ConnId>,
-        /// Of the users of these slots.
+        /// Also covers the sessions of all users in these Raft groups.
         slots: Vec<SlotId>,
     },
     /// To the session's shard: the user's send ban changed.
@@ -62,16 +60,16 @@ pub enum Content {
         /// Whether the user may not send.
         banned: bool,
     },
-    /// To every shard: who the system accounts are.
+    /// To every shard: the current system accounts.
     Systems {
-        /// The index of the entry of group 0 that made the list.
+        /// The index of the metadata group entry that produced the list.
         version: u64,
-        /// All of them.
+        /// The complete list.
         #[rkyv(with = AsTexts)]
         uids: Vec<Name>,
     },
-    /// To the session's shard: a back end has named its device, which has positions of its own in commands from
-    /// now on.
+    /// To the session's shard: a backend registered its device, which now has its own command
+    /// message cursors.
     DeviceNamed {
         conn: ConnId,
     },
@@ -94,7 +92,8 @@ pub enum Content {
         sets: Vec<SetVersion>,
         except: Except,
     },
-    /// Carries a [`ShardRequest::Online`](super::ShardRequest::Online) to another node, as the next variant.
+    /// This variant and the next carry a [`ShardRequest::Online`](super::ShardRequest::Online) to
+    /// another node.
     FindOnline {
         id: u64,
         channel: ChannelId,
@@ -108,7 +107,7 @@ pub enum Content {
 }
 
 impl Content {
-    /// The channel whose order it must keep; `None`: it goes ahead of messages.
+    /// The channel whose order it must preserve, or `None` if it may overtake messages.
     pub(crate) fn channel(&self) -> Option<&ChannelId> {
         if let Self::FindOnline { channel, .. } | Self::FindOnlineCached { channel, .. } = self {
             return Some(channel);
@@ -163,7 +162,7 @@ impl Content {
         }
     }
 
-    /// The same with every time turned ([`Except::turned`]).
+    /// Applies [`Except::flip_time`] to the content.
     #[must_use]
     pub fn turned(mut self, clock_ms: i64) -> Self {
         if let Self::Deliver { except, .. }
@@ -176,29 +175,29 @@ impl Content {
     }
 }
 
-/// Which sessions of the recipients get no RECV.
+/// The recipients' sessions that are excluded from a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Except {
-    /// All get it.
+    /// No exclusion.
     None,
-    /// The one that sent it.
+    /// The sending session.
     Sender(SessionAddr),
-    /// Those that logged in after this time. A new leader delivers again what may not have been; the
-    /// message was committed before, so they have read it, or can (G7), and newer ones may have come
-    /// to them already (G6).
+    /// Sessions that logged in after this time, used for redelivery by a new leader. The message
+    /// was committed before their login, so they can read it (G7), and they may already have
+    /// received newer ones (G6).
     Since {
-        /// In a shard this is a time of the node's monotonic clock in ms, in an envelope how long ago it
-        /// was ([`Except::turned`]): no two clocks are ever compared.
+        /// Monotonic node time within a shard, and an age within an envelope
+        /// ([`Except::flip_time`]), so that clocks of different nodes are never compared.
         ms: i64,
-        /// And the one that sent it. Not told to other nodes: where there are any, a session remembers what
-        /// it sent.
+        /// Also excludes the sending session. Not sent to other nodes: in a cluster, each session
+        /// tracks its own sends.
         #[rkyv(with = with::Skip)]
         sender: Option<SessionAddr>,
     },
 }
 
 impl Except {
-    /// From a time of a clock that shows `clock_ms` to how long ago that was, and back.
+    /// Converts a timestamp to an age relative to `clock_ms`, or back.
     #[must_use]
     pub fn turned(self, clock_ms: i64) -> Self {
         match self {
@@ -207,8 +206,8 @@ impl Except {
         }
     }
 
-    /// Whether this session is left out, which did not begin before `since_ms`. In doubt it is served: it
-    /// knows what it has got.
+    /// Whether to exclude a session that started no earlier than `since_ms`. Uncertain cases are
+    /// delivered, because sessions drop duplicates.
     pub(crate) fn leaves_out(self, session: SessionAddr, since_ms: i64) -> bool {
         match self {
             Self::None => false,
@@ -224,15 +223,14 @@ impl From<Option<SessionAddr>> for Except {
     }
 }
 
-/// What the sender of a parcel wants to hear back.
+/// Identifies a delivery batch for ordering and acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Receipt {
-    /// Who keeps it.
+    /// The shard that retains the batch.
     pub from: ShardAddr,
-    /// Which time it is sent.
     pub epoch: Epoch,
-    /// The number of the first parcel of the epoch.
+    /// The number of the epoch's first batch.
     pub begin: u64,
-    /// Its place among the parcels from there to here; `begin` or directly above the one before.
+    /// Consecutive for each sender and receiver, starting at `begin`.
     pub number: u64,
 }

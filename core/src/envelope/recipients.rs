@@ -1,4 +1,4 @@
-//! The recipients of a message, grouped by the slot that owns their presence.
+//! The recipients of a message, grouped by the Raft group that owns their presence.
 
 use std::sync::Arc;
 
@@ -18,14 +18,14 @@ use crate::{
     members::MemberSet,
 };
 
-/// Uids of one slot.
+/// The recipients in one Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Part {
     pub slot: SlotId,
     pub uids: Uids,
 }
 
-/// Recipients grouped by slot: either all lists or all sets.
+/// Recipients partitioned by Raft group: either all lists or all sets.
 pub(crate) type Plan = Arc<[Part]>;
 
 /// The recipients that one shard leads. Usually stored inline, because freeing another core's allocation is expensive.
@@ -40,7 +40,7 @@ pub enum Uids {
     Set(MemberSet),
 }
 
-/// Names a member set that the receiving shard has cached.
+/// Identifies a member set that the receiving shard has cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SetVersion {
     pub slot: SlotId,
@@ -60,12 +60,12 @@ pub struct MemberDelta {
 }
 
 impl Part {
-    /// Groups uids by slot, as lists.
+    /// Partitions uids by Raft group, as lists.
     pub(crate) fn plan(uids: Vec<Name>, slot_count: u16) -> Plan {
         Self::member_plan(uids, slot_count, usize::MAX)
     }
 
-    /// Groups a channel's members by slot, as sets if there are more than `inline_max`.
+    /// Partitions a channel's members by Raft group, as sets if there are more than `inline_max`.
     pub(crate) fn member_plan(uids: Vec<Name>, slot_count: u16, inline_max: usize) -> Plan {
         let is_inline = uids.len() <= inline_max;
         let mut groups: Map<SlotId, Vec<Name>> = Map::default();

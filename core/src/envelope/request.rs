@@ -12,7 +12,7 @@ use crate::{
     request::{Reply, Request},
 };
 
-/// What a session proves itself with, asked of the uid's home.
+/// A session's credentials, sent to the user's presence owner.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Login {
     pub session: SessionAddr,
@@ -32,68 +32,70 @@ impl Login {
     }
 }
 
-/// A session that has proven itself by a JWT, which its own node has looked at.
+/// A login whose JWT was verified by the session's node.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct JwtLogin {
     /// Without its token.
     pub login: Login,
-    /// The level of the device.
+    /// The device level.
     pub level: u8,
 }
 
-/// A rule of another slot that a send depends on (ARCHITECTURE.md#across-slots).
+/// An authorization check that a send needs from another Raft group (ARCHITECTURE.md#across-slots).
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Question {
-    /// May `sender` write to the user `receiver`? Answered by the receiver's home.
+    /// Whether `sender` may send to `receiver`. Handled by the receiver's presence owner.
     Person {
         #[rkyv(with = AsText)]
         sender: Name,
         #[rkyv(with = AsText)]
         receiver: Name,
     },
-    /// May `sender` write to `channel`? Answered by that channel's slot; flags are not looked at.
+    /// Whether `sender` may send to `channel`, ignoring its flags. Handled by the channel's leader.
     Member {
         #[rkyv(with = AsText)]
         sender: Name,
         /// The base channel.
         channel: ChannelId,
     },
-    /// May `sender` have a command stored for the recipients of `base`, and has each of them a row
-    /// for its position? Answered by that channel's slot when they have.
+    /// Whether `sender` may store a command message for the recipients of `base`. The channel's
+    /// leader responds once every recipient has a cursor.
     Commands {
         #[rkyv(with = AsText)]
         sender: Name,
-        /// The sender checks pass.
+        /// Skips the sender checks.
         trusted: bool,
         base: ChannelId,
     },
 }
 
-/// A request to a slot's leader, or to a certain shard.
+/// A request to a Raft group's leader or a specific shard.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ShardRequest {
-    /// One of the API.
+    /// An HTTP API request.
     Api(Request),
-    /// May this session in?
+    /// Authenticates and registers a session.
     Login(Login),
-    /// A rule.
+    /// Authorizes a send.
     Question(Question),
-    /// Who of these uids of one slot has no master session?
+    /// Returns those uids, all of one Raft group, that have no master session.
     Absent {
         #[rkyv(with = AsTexts)]
         uids: Arc<[Name]>,
     },
-    /// Who gets the messages of a channel?
+    /// Returns a channel's recipients.
     Recipients { channel: ChannelId },
-    /// The same of one whose JWT was good. Not for a node that does not read it ([`crate::link::reads`]).
+    /// Like [`Self::Login`], with a verified JWT. Sent only to nodes that support it
+    /// ([`crate::link::advertised_level`]).
     JwtLogin(Box<JwtLogin>),
-    /// Which members of this set have a master session? The complement of [`Self::Absent`] for large channels. Between
-    /// nodes it travels as a parcel, in order to use the member cache.
+    /// Returns the members of this set that have a master session: the complement of
+    /// [`Self::Offline`] for large channels. Between nodes it travels as a delivery batch, in order
+    /// to use the member cache.
     Online { channel: ChannelId, part: Part },
 }
 
 impl ShardRequest {
-    /// About how many bytes it takes in memory.
+    /// The approximate size in memory, in bytes.
     pub(crate) fn size(&self) -> usize {
         let names = match self {
             Self::Api(request) => request.size(),
@@ -111,29 +113,29 @@ impl ShardRequest {
     }
 }
 
-/// What comes back.
+/// The response to a [`ShardRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ShardResponse {
     /// To [`ShardRequest::Api`].
     Reply(Reply),
-    /// To [`ShardRequest::Login`]: the session is known at its home.
+    /// To [`ShardRequest::Login`]: the presence owner has registered the session.
     Welcome {
-        /// The session: if it is gone meanwhile its home must forget it.
+        /// Must be deregistered if it has closed in the meantime.
         session: SessionAddr,
         #[rkyv(with = AsText)]
         uid: Name,
-        /// The level of the device.
+        /// The device level.
         level: u8,
         /// The user may not send (25).
         send_ban: bool,
     },
-    /// To [`ShardRequest::Login`] and [`ShardRequest::Question`]: success, or why not.
+    /// To [`ShardRequest::Login`] and [`ShardRequest::Lookup`]: success, or the rejection reason.
     Code(Code),
-    /// Whoever was asked does not lead the slot (any more): ask again. Whether a change was carried
-    /// out is not known.
+    /// The shard is not the leader; retry. The outcome of a write is unknown.
     NotLeader,
-    /// To [`Question::Commands`]: success, and the command's entry makes the sender's row.
+    /// To [`RemoteLookup::Commands`]: success, and the message's entry must create the sender's
+    /// cursor.
     OpensSender,
-    /// To [`ShardRequest::Absent`], [`ShardRequest::Online`] and [`ShardRequest::Recipients`].
+    /// To [`ShardRequest::Offline`], [`ShardRequest::Online`] and [`ShardRequest::Recipients`].
     Uids(#[rkyv(with = AsTexts)] Arc<[Name]>),
 }

@@ -1,4 +1,4 @@
-//! Messages on their way to their channel's slot.
+//! Sends in flight to their channel's leader.
 
 use rkyv::{Archive, Deserialize, Serialize, with};
 
@@ -10,20 +10,20 @@ use crate::{
     request::RequestToken,
 };
 
-/// Who waits for the outcome of a send.
+/// The caller waiting for the outcome of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Origin {
     /// A client's SEND.
     Session {
         session: SessionAddr,
-        /// Comes back in SENDACK.
+        /// Echoed in SENDACK.
         client_seq: u32,
         /// Echoed in SENDACK.
         flags: u8,
-        /// The JSON-RPC request's place in its session, 0 for binary clients.
+        /// The number of the JSON-RPC request in its session; 0 for binary clients.
         rpc: u64,
     },
-    /// A request of the API of the shard that keeps the send.
+    /// An API request on the originating shard.
     Api {
         /// Its caller.
         token: RequestToken,
@@ -31,7 +31,7 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// The session that gets no RECV of its own message.
+    /// The sending session, which gets no RECV for its own message.
     pub fn session(&self) -> Option<SessionAddr> {
         match self {
             Self::Session { session, .. } => Some(*session),
@@ -40,41 +40,41 @@ impl Origin {
     }
 }
 
-/// A message on its way to its channel's slot, as the shard that keeps it sends it.
+/// A message in flight from its originating shard to its channel's leader.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SendTask {
     /// The message; seq 0, timestamp not set.
     pub message: Message,
-    /// Recipients that come with the send; `None`: those of the channel.
+    /// Explicit recipients; `None` means the channel's.
     #[rkyv(with = with::Map<AsTexts>)]
     pub recipients: Option<Vec<Name>>,
-    /// The sender is the system device: sender checks pass (docs/protocol.md#reserved-ids).
+    /// The sender is the system device, which skips the sender checks
+    /// (docs/protocol.md#reserved-ids).
     pub trusted: bool,
-    /// Who waits.
     pub origin: Origin,
-    /// The shard that keeps it until it is answered.
+    /// The shard that retains the send until it has a result.
     pub from: ShardAddr,
-    /// Its place among the sends of that shard to that slot. Begins anywhere.
+    /// Orders that shard's sends to this Raft group. Starts at an arbitrary value.
     pub number: u64,
-    /// Under what its sender's message is remembered, if a hook has changed it since. Not on links:
-    /// [`super::Envelope::SendChanged`].
+    /// The original message's deduplication digest, if a hook rewrote it. Links carry it in
+    /// [`super::Envelope::SendRewritten`] instead.
     #[rkyv(with = with::Skip)]
     pub original: Option<u128>,
 }
 
 impl SendTask {
-    /// About how many bytes it takes in memory.
+    /// The approximate size in memory, in bytes.
     pub(crate) fn size(&self) -> usize {
         Self::size_of(&self.message, self.recipients.as_deref())
     }
 
-    /// The same of one that is yet to be made.
+    /// The size that a task with this message would have.
     pub(crate) fn size_of(message: &Message, recipients: Option<&[Name]>) -> usize {
         message.size() + recipients.map_or(0, names_size)
     }
 }
 
-/// What [`super::Envelope::SendChanged`] says beside the send.
+/// The additional fields of [`super::Envelope::SendRewritten`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Changed {
     /// [`SendTask::original`], little-endian.
@@ -84,35 +84,36 @@ pub struct Changed {
     pub after: u64,
 }
 
-/// The how-manieth time a shard sends what it keeps for one target. Within one epoch everything
-/// arrives in order, and nothing after a loss or a refusal counts.
+/// A shard's retransmission round for one target. Within an epoch, envelopes arrive in order, and
+/// everything after a loss or rejection is ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Epoch {
-    /// Drawn by the shard at its start.
+    /// Generated when the shard starts.
     pub incarnation: u64,
-    /// Counts up in that incarnation.
+    /// Increases within an incarnation.
     pub count: u32,
 }
 
 impl Epoch {
-    /// Whether this is the other one or came before it in the same incarnation.
+    /// Whether this epoch equals or precedes `other` in the same incarnation.
     pub(crate) fn is_until(self, other: Self) -> bool {
         self.incarnation == other.incarnation && self.count <= other.count
     }
 }
 
-/// Where a message's place is, or why it has none.
+/// The result of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum SendOutcome {
     /// Final.
     Done {
-        /// The message's id; the first one's for a repeated client number.
+        /// For a duplicate, the original message's ID.
         message_id: i64,
         /// Its seq; 0 when it is not stored.
         seq: u64,
-        /// Success, or why not.
+        /// Success, or the rejection reason.
         code: Code,
     },
-    /// Not carried out, or not known whether: nothing later of this epoch is carried out either.
+    /// The send failed or its outcome is unknown. Later sends of this epoch are not executed
+    /// either.
     Again,
 }

@@ -1,13 +1,13 @@
-//! Base64 as Go reads it; what is wrong is told by its place.
+//! Go-compatible base64 decoding, including error offsets.
 
 use base64_simd::STANDARD;
 
-/// Reads padded base64 of the standard alphabet. Line breaks are skipped, loose bits ignored.
+/// Decodes standard padded base64, ignoring line breaks and trailing bits.
 ///
 /// # Errors
-/// The place that Go names when the text is something else.
+/// The offset that Go reports for invalid input.
 pub fn decode_base64(text: &[u8]) -> Result<Vec<u8>, usize> {
-    // The usual case: no line breaks, loose bits or faults.
+    // Fast path: valid input without line breaks or trailing bits.
     if let Ok(bytes) = STANDARD.decode_to_vec(text) {
         return Ok(bytes);
     }
@@ -23,7 +23,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// The next byte that is no line break.
+    /// The next byte, skipping line breaks.
     fn next(&mut self) -> Option<u8> {
         loop {
             let byte = *self.text.get(self.place)?;
@@ -34,12 +34,12 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads four characters. False at the end of the text.
+    /// Decodes four characters. Returns false at the end of the input.
     fn group(&mut self) -> Result<bool, usize> {
         let mut bits = 0_u32;
         for count in 0..4 {
             let Some(byte) = self.next() else {
-                // The place of the group's start, if no line break stands in it: Go's rule.
+                // As in Go, this is the group's start unless the group contains a line break.
                 return if count == 0 { Ok(false) } else { Err(self.place - count) };
             };
             let Some(six) = six_bits(byte) else {
@@ -54,12 +54,12 @@ impl Reader<'_> {
         Ok(true)
     }
 
-    /// The end of the text, after a first `=` that follows two or three characters.
+    /// Finishes decoding after the first `=`, which follows two or three characters.
     fn padding(&mut self, bits: u32, count: usize) -> Result<(), usize> {
         if count == 2 {
             match self.next() {
                 Some(b'=') => {}
-                // Go names the place before the foreign character.
+                // Go reports the offset before the invalid character.
                 Some(_) => return Err(self.place - 2),
                 None => return Err(self.text.len()),
             }

@@ -1,5 +1,5 @@
-//! The syntax of JSON as Go's `encoding/json` reads it and words its faults: v2.2.5's clients and back
-//! ends read these texts.
+//! JSON syntax checking with the behaviour and error messages of Go's `encoding/json`, which v2.2.5
+//! clients and backends depend on.
 
 mod base64;
 mod scan;
@@ -9,24 +9,24 @@ pub use self::{
     scan::{Scanner, first_value},
 };
 
-/// What is wrong with the syntax of a value.
+/// A JSON syntax error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SyntaxError {
-    /// There is nothing but blanks.
+    /// The input is empty or only whitespace.
     #[error("EOF")]
     Empty,
-    /// The bytes end inside the value.
+    /// The input ends inside the value.
     #[error("unexpected EOF")]
     Truncated,
-    /// A byte that may not stand there.
+    /// An unexpected byte.
     #[error("invalid character {} {place}", quoted(*.byte))]
     Character { byte: u8, place: &'static str },
-    /// A list was not read to its end.
+    /// An array or object exceeds the element limit.
     #[error("more than {max} elements in one list")]
     TooMany { max: usize },
 }
 
-/// A byte as Go shows it in its errors.
+/// Quotes a byte as Go's error messages do.
 fn quoted(byte: u8) -> String {
     match byte {
         b'\'' => r"'\''".to_owned(),

@@ -1,32 +1,32 @@
-//! The syntax of a JSON value: where it ends, and what is wrong with it.
+//! Validates a JSON value and finds its end.
 
 use super::SyntaxError;
 
-/// How deep arrays and objects may stand in each other (Go's bound).
+/// Go's nesting limit for arrays and objects.
 const DEPTH_MAX: usize = 10_000;
 
-/// Numbers that an array may have: bytes may be written so, and numbers are quickly read.
+/// The element limit for arrays of numbers, which may encode bytes and are cheap to scan.
 const NUMBER_COUNT_MAX: usize = 1 << 20;
 
-/// What is open around the current place, and how many elements it has had.
+/// An enclosing object or array, with its element count so far.
 #[derive(Clone, Copy, Debug)]
 enum Open {
     Object(usize),
     Array(usize),
 }
 
-/// The first JSON value of the bytes, without the blanks around it. What follows isn't looked at, and
-/// no further than where an array or object has more than `count_max` elements.
+/// Returns the first JSON value without surrounding whitespace, ignoring trailing input. Stops at
+/// an array or object with more than `count_max` elements.
 ///
 /// # Errors
-/// The first fault of the value.
+/// The first syntax error.
 pub fn first_value(bytes: &[u8], count_max: usize) -> Result<&[u8], SyntaxError> {
     let mut scanner = Scanner::new(bytes, count_max)?;
     scanner.go_on(usize::MAX)?;
     scanner.text()
 }
 
-/// Finds the end of the first value, of a large one in parts.
+/// Finds the end of the first value incrementally.
 #[derive(Debug)]
 pub struct Scanner<'a> {
     bytes: &'a [u8],
@@ -38,10 +38,10 @@ pub struct Scanner<'a> {
 }
 
 impl<'a> Scanner<'a> {
-    /// Before the first value of the bytes.
+    /// Creates a scanner positioned at the first value.
     ///
     /// # Errors
-    /// There is none.
+    /// The input contains no value.
     pub fn new(bytes: &'a [u8], count_max: usize) -> Result<Self, SyntaxError> {
         let mut scanner = Self { bytes, start: 0, place: 0, count_max, open: Vec::new() };
         scanner.blanks();
@@ -49,20 +49,20 @@ impl<'a> Scanner<'a> {
         if scanner.start == bytes.len() { Err(SyntaxError::Empty) } else { Ok(scanner) }
     }
 
-    /// The value, when it has ended.
+    /// The value, once scanning is complete.
     ///
     /// # Errors
-    /// The bytes end before it.
+    /// The input is truncated.
     pub fn text(&self) -> Result<&'a [u8], SyntaxError> {
         self.bytes.get(self.start..self.place).ok_or(SyntaxError::Truncated)
     }
 }
 
 impl Scanner<'_> {
-    /// Goes on for about so many bytes. Whether the value has ended.
+    /// Scans about `size` more bytes and returns whether the value is complete.
     ///
     /// # Errors
-    /// The first fault of the value.
+    /// The first syntax error.
     pub fn go_on(&mut self, size: usize) -> Result<bool, SyntaxError> {
         let until = self.place.saturating_add(size);
         let mut open = std::mem::take(&mut self.open);
@@ -87,13 +87,13 @@ impl Scanner<'_> {
         }
     }
 
-    /// The next byte that is no blank.
     fn next_word(&mut self) -> Result<u8, SyntaxError> {
         self.blanks();
         self.next()
     }
 
-    /// The outermost value with everything in it, as far as it begins before `until`. Whether it has ended.
+    /// Scans the elements that start before `until`. Returns whether the outermost value is
+    /// complete.
     fn value(&mut self, open: &mut Vec<Open>, until: usize) -> Result<bool, SyntaxError> {
         while self.place < until {
             let first = self.next_word()?;
@@ -136,7 +136,7 @@ impl Scanner<'_> {
         Ok(false)
     }
 
-    /// What may follow a value. True when the outermost one has ended.
+    /// Consumes the delimiters after a value. Returns whether the outermost value is complete.
     fn after_value(&mut self, open: &mut Vec<Open>, is_number: bool) -> Result<bool, SyntaxError> {
         let mut max = match open.last() {
             Some(Open::Array(_)) if is_number => self.count_max.max(NUMBER_COUNT_MAX),
@@ -208,7 +208,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// Skips what stands for itself in a string, sixteen bytes at a time.
+    /// Skips unescaped string characters, sixteen bytes at a time.
     fn plain_characters(&mut self) {
         let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
         let rest = self.bytes.get(self.place..).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What a shard answers.
+//! Replies to API requests.
 
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, with};
@@ -24,13 +24,14 @@ pub struct OnlineItem {
     pub device_flag: u8,
 }
 
-/// Why a request was not carried out. The state is unchanged unless said otherwise.
+/// The reason that a request failed. The state is unchanged unless noted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Archive, Serialize, Deserialize)]
 pub enum Failure {
-    /// No leader answered in time. *Unknown*: it may still take effect, never twice.
+    /// No leader responded in time. The outcome is *unknown*: the request may still take effect, at
+    /// most once.
     #[error("context deadline exceeded")]
     Timeout,
-    /// The slot has no leader that this node can reach.
+    /// The Raft group has no reachable leader.
     #[error("slot leader not found")]
     NoLeader,
     /// A queue is full; try again.
@@ -39,7 +40,7 @@ pub enum Failure {
     /// The store failed.
     #[error("storage error")]
     Storage,
-    /// The request has more bytes than one command may have; nothing changed.
+    /// The request exceeds the command size limit.
     #[error("the request is too large")]
     TooLarge,
     /// A condition of a compare-and-swap did not hold.
@@ -53,31 +54,32 @@ pub enum Failure {
     DiskFull,
 }
 
-/// The answer to a [`Request`]. A change is committed and applied, in every slot that it touches,
-/// when its reply is not [`Reply::Failed`] (G1, G7).
+/// The reply to a [`Request`]. Unless it is [`Reply::Failed`], a write is committed and applied in
+/// every Raft group that it affects (G1, G7).
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Reply {
     Done,
-    /// Refused by a rule; nothing changed.
+    /// Not permitted; nothing changed.
     Refused(Code),
-    /// The message's place. `code` other than success: it was refused and not stored.
+    /// The result of a send. Unless `code` is success, the message was rejected and not stored.
     Sent {
-        /// The id; the first message's for a repeated client number (G4).
+        /// For a duplicate, the original message's ID (G4).
         message_id: i64,
         /// The seq; 0 when not stored.
         seq: u64,
-        /// Success, or why not.
+        /// Success, or the rejection reason.
         code: Code,
     },
     /// The last seq of a channel; 0 when it has none.
     LastSeq(u64),
     /// Messages, ascending.
     Messages(#[rkyv(with = with::Map<Shared>)] Vec<SharedMessage>),
-    /// In the order of the question.
+    /// In request order.
     Summaries(Vec<Summary>),
-    /// Summaries that the shard has in memory, of channels that it leads; `None`: ask the slot.
+    /// Cached summaries of channels that the shard leads. On `None`, query the channel's Raft
+    /// group.
     KnownSummaries(Vec<Option<Summary>>),
-    /// By slot: the shard that leads it, as far as is known. It may be another one by now.
+    /// The last known leader of each Raft group, which may be stale.
     Homes(Vec<Option<ShardAddr>>),
     /// A list with the Unix ms when each uid was added.
     List(#[rkyv(with = NamedTimes)] Vec<(Name, i64)>),
@@ -85,40 +87,39 @@ pub enum Reply {
     Info(Option<ChannelInfo>),
     /// One item per connection.
     Online(Vec<OnlineItem>),
-    /// Rows of a user, in no order. Nodes of 0.1.0 give them newest `updated_ms` first, and want them so.
+    /// A user's rows, unordered. Nodes running 0.1.0 send and expect them in descending
+    /// `updated_ms` order.
     Conversations(Vec<(ChannelId, Conversation)>),
     /// Every connection of the shard.
     Connections(Vec<ConnectionInfo>),
-    /// The shard's counters.
     Vars(Box<Vars>),
-    /// Keys of the cluster's own state and their values, by key.
+    /// Metadata keys and values, sorted by key.
     ClusterKeys(Vec<(String, Bytes)>),
-    /// Not carried out.
     Failed(Failure),
-    /// Single messages, in the order of the question; `None`: there is no such message.
+    /// Messages in request order; `None` if not found.
     Found(#[rkyv(with = with::Map<with::Map<Shared>>)] Vec<Option<SharedMessage>>),
-    /// An event has its place.
+    /// A stream event was appended.
     Event(Box<EventPlace>),
-    /// An event is refused.
     StreamRefused(StreamRefusal),
-    /// Who has a client number; [`Head::claimed_ms`] 0: nobody.
+    /// The owner of a `client_msg_no`; unclaimed if [`StreamHead::claimed_ms`] is 0.
     StreamClaim(Box<Head>),
-    /// Streams, in the order of the question. What is missing at the end had no room: ask again.
+    /// Streams in request order. If the size limit truncates the reply, request the remainder.
     Streams(Vec<StreamView>),
     /// A page of a search.
     Scanned(Box<ScanPage>),
-    /// How far a device has got the commands of its user's channels, by channel.
+    /// A device's command message cursors, by channel.
     CommandPositions(Vec<(ChannelId, CommandPosition)>),
-    /// Channels with the most messages of the slots led there, and how many in 10 s.
+    /// The busiest channels that the shard leads, with their message counts over 10 s.
     Busiest(Vec<(ChannelId, u64)>),
-    /// How many messages a user has not read in all; `None`: they have to be counted.
+    /// A user's total unread count; `None` if it is not cached.
     Unread(Option<u64>),
     /// Messages by channel and seq.
     Untold {
         messages: Vec<(ChannelId, u64)>,
-        /// Where the next page begins ([`Request::Untold`](super::Request::Untold)); `None`: there is none.
+        /// The start of the next page
+        /// ([`Request::PendingWebhooks`](super::Request::PendingWebhooks)), if any.
         next: Option<u64>,
     },
-    /// Throttled channels of the slots led there, with the age of their delivery backlog in ms.
+    /// Throttled channels that the shard leads, with the age of their delivery backlog in ms.
     Throttled(Vec<(ChannelId, u64)>),
 }

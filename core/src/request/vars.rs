@@ -1,4 +1,4 @@
-//! What a shard tells of itself and of its connections.
+//! Shard metrics and connection statistics.
 
 use rkyv::{Archive, Deserialize, Serialize, with::Skip};
 
@@ -12,7 +12,7 @@ use crate::{
     token::ByFault,
 };
 
-/// What /connz shows of a connection (docs/http-api.md#connections).
+/// A connection as reported by /connz (docs/http-api.md#connections).
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ConnectionInfo {
     pub conn: ConnId,
@@ -58,7 +58,7 @@ pub struct Traffic {
     pub bytes_out: u64,
 }
 
-/// How often the server has answered with each code.
+/// Response counts by reason code.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ByCode([u64; 32]);
 
@@ -69,13 +69,12 @@ impl ByCode {
         }
     }
 
-    /// How often with this one.
     pub fn of(&self, code: Code) -> u64 {
         self.0.get(usize::from(u8::from(code))).copied().unwrap_or(0)
     }
 }
 
-/// SENDs refused by a bound on how many come in a second.
+/// SENDs rejected by each rate limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SendsLimited {
     pub connection: u64,
@@ -84,7 +83,7 @@ pub struct SendsLimited {
     pub channel: u64,
 }
 
-/// What hooks have made of the SENDs of clients.
+/// Hook outcomes for client SENDs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HookVars {
     pub passed: u64,
@@ -93,11 +92,11 @@ pub struct HookVars {
     /// Without a verdict.
     pub unknown_passed: u64,
     pub unknown_refused: u64,
-    /// There was no room for another one.
+    /// The hook queue was full.
     pub full: u64,
-    /// Gauge: those that wait.
+    /// Gauge: sends awaiting a verdict.
     pub waiting: u64,
-    /// How long all have waited, together.
+    /// Total wait time.
     pub waited_us: u64,
 }
 
@@ -122,56 +121,56 @@ pub struct FlowVars {
     pub credit_waits: u64,
 }
 
-/// Counters and gauges of one shard. Each has a metric of its own name.
+/// Counters and gauges of one shard. Each is exported as a metric.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Vars {
     /// Sockets open now.
     pub connections: u64,
-    /// Of them, past CONNECT.
+    /// Authenticated connections.
     pub sessions: u64,
-    /// Users with a session, at their home.
+    /// Users with a session, counted by their presence owner.
     pub online_users: u64,
     /// Traffic since the start.
     pub traffic: Traffic,
     /// RECVs that wait for their RECVACK.
     pub unacked: u64,
-    /// RECVs given up after the last try, or because too many waited.
+    /// RECVs dropped after the last retry or because too many were unacknowledged.
     pub retries_dropped: u64,
-    /// Sessions ended because a RECV for them came after a newer one of its channel (G6), or may
-    /// have gone by (G8).
+    /// Sessions closed because a RECV arrived out of order (G6) or may have been missed (G8).
     pub sessions_out_of_step: u64,
     /// Messages stored since the start.
     pub stored: u64,
-    /// Sends answered with the first message's id and seq (G4).
+    /// Duplicate sends, acknowledged with the original ID and seq (G4).
     pub deduplicated: u64,
-    /// Remembered sends dropped by count before their time was over (G4's window was cut).
+    /// Deduplication records evicted by the count limit before they expired, which shortens G4's
+    /// window.
     pub dedupe_cut: u64,
     pub proposals: u64,
     /// Entries that were applied within 500 ms of their proposal.
     pub proposals_prompt: u64,
-    /// Entries that this leader could not commit, or does not know of.
+    /// Proposals that failed or have an unknown outcome.
     pub proposals_failed: u64,
     /// CONNECTs, of any outcome.
     pub connect_frames: u64,
     /// SENDACKs and their JSON-RPC form.
     pub sendacks: u64,
     pub recvacks: u64,
-    /// PINGs, each answered.
+    /// PINGs received, each of which gets a PONG.
     pub pings: u64,
-    /// Commands refused because a bound was reached.
+    /// Commands rejected by load shedding.
     pub shed: u64,
-    /// Slots led by this shard.
+    /// Raft groups led by this shard.
     pub slots_leading: u64,
-    /// CONNECTs answered with success, since the start.
+    /// Successful CONNECTs since startup.
     pub connects: u64,
     pub connects_refused: u64,
     /// Connections closed for a malformed frame.
     pub protocol_errors: u64,
-    /// Notices that wait for the receiver of webhooks, in slots led by this shard.
+    /// Webhook events queued in the Raft groups that this shard leads.
     pub notices: u64,
-    /// Their bytes.
+    /// Their size in bytes.
     pub notices_size: u64,
-    /// Notices given up because they were too old or too many.
+    /// Webhook events dropped by the age or size limit.
     pub notices_dropped: u64,
     /// Channels held in memory.
     pub channels_cached: u64,
@@ -183,8 +182,8 @@ pub struct Vars {
     pub stream_events: u64,
     /// EVENT frames.
     pub events_pushed: u64,
-    // These stay on their node: the first release reads what is above only.
-    /// Entries that were applied later than that.
+    // The fields below are node-local, because the first release decodes only those above.
+    /// Entries applied more than 500 ms after their proposal.
     #[rkyv(with = Skip)]
     pub proposals_late: u64,
     /// Bytes of CONNECTs.
@@ -196,10 +195,9 @@ pub struct Vars {
     /// Bytes of SENDACKs.
     #[rkyv(with = Skip)]
     pub sendack_bytes: u64,
-    /// SENDACKs that say no.
+    /// SENDACKs with an error code.
     #[rkyv(with = Skip)]
     pub sends_refused: u64,
-    /// The same by what they say.
     #[rkyv(with = Skip)]
     pub sends_refused_by: ByCode,
     #[rkyv(with = Skip)]
@@ -214,19 +212,18 @@ pub struct Vars {
     /// Sends and requests rejected for lack of disk space.
     #[rkyv(with = Skip)]
     pub rejected_by_disk: u64,
-    /// [`Self::connects_refused`] by what they say.
     #[rkyv(with = Skip)]
     pub connects_refused_by: ByCode,
-    /// Of those without a token that lets in: what was wrong with a JWT.
+    /// Failed authentications with a JWT, by error.
     #[rkyv(with = Skip)]
     pub jwts_refused: ByFault,
-    /// Gauge: sends that wait for their answer.
+    /// Gauge: sends awaiting a result.
     #[rkyv(with = Skip)]
     pub sends_waiting: u64,
-    /// From a message to the answer to its sender.
+    /// Latency from receiving a send to acknowledging it.
     #[rkyv(with = Skip)]
     pub acks: Durations,
-    /// From the proposal of an entry until it is applied here.
+    /// Latency from proposing an entry to applying it locally.
     #[rkyv(with = Skip)]
     pub commits: Durations,
 }

@@ -1,4 +1,4 @@
-//! What the state store is asked, and what it answers.
+//! State store queries and their results.
 
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -15,14 +15,14 @@ use crate::{
     stream::{StreamKey, StreamPart, StreamView},
 };
 
-/// A question to the state store. Sees every [`Persist`] handed over before it.
+/// A state store query. It observes every earlier [`Persist`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Read {
-    /// Everything about a channel but its history.
+    /// A channel's state, excluding its history.
     Channel(ChannelId),
-    /// Everything about a user: devices and conversations.
+    /// A user's devices and conversations.
     User(Name),
-    /// The same about several users of the slot.
+    /// Like `User`, for several users of one Raft group.
     Users(Vec<Name>),
     /// Messages of a channel with `first <= seq <= last`, ascending. At most `count_max`, the
     /// lowest if `from_start`, else the highest; at most 16 MiB of payload in all.
@@ -32,49 +32,44 @@ pub enum Read {
         first: u64,
         /// The highest seq.
         last: u64,
-        /// How many at most.
         count_max: usize,
-        /// Which end of the range is cut.
         from_start: bool,
     },
-    /// For each channel what a conversation shows of it. All channels are of one slot.
+    /// Conversation summaries for channels of one Raft group.
     Summaries {
         /// The reader.
         uid: Name,
         /// The channels and bounds.
         items: Vec<SummaryQuery>,
     },
-    /// Single messages of a channel, in the order of the question. The first always comes; when
-    /// those before it have 16 MiB of payload the answer ends, shorter than the question.
+    /// Individual messages of a channel, in request order. The result is truncated after 16 MiB of
+    /// payload, but always includes the first message.
     Find { channel: ChannelId, sought: Vec<Sought> },
-    /// What a stream needs in memory: head, lanes, and the last
-    /// [`crate::stream::PARTS_REMEMBERED`] parts of each text, in order.
+    /// A stream's in-memory state: its head, its substreams, and the last
+    /// [`crate::stream::DEDUPE_PARTS`] parts of each text, in order.
     Stream(StreamKey),
-    /// Whole streams; as many of the first ones as 8 MiB hold, at least one.
+    /// Complete streams, truncated at 8 MiB. At least one is returned.
     Streams(Vec<StreamKey>),
     /// A page of a search.
     Scan(Box<Scan>),
-    /// Notices of a slot with `first <= number`, ascending, at most 1 MiB of payload in all.
+    /// Queued webhook events with `first <= number`, ascending, up to 1 MiB of payload.
     Notices {
         /// The lowest number.
         first: u64,
-        /// How many at most.
         count_max: usize,
-        /// Whether the messages are wanted, too.
+        /// Also loads the events' messages.
         contents: bool,
     },
 }
 
-/// One message of [`Read::Find`].
+/// Selects one message in [`Read::Find`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Sought {
-    /// The one with this seq.
     Seq(u64),
-    /// The one with this message id.
     Id(i64),
-    /// The newest one with this client number, which is not empty.
+    /// The newest message with this non-empty `client_msg_no`.
     Newest(#[rkyv(with = AsText)] Name),
-    /// The oldest one with this client number, which is not empty.
+    /// The oldest message with this non-empty `client_msg_no`.
     Oldest(#[rkyv(with = AsText)] Name),
 }
 
@@ -82,28 +77,27 @@ pub enum Sought {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SummaryQuery {
     pub channel: ChannelId,
-    /// Only messages with a higher seq are wanted.
+    /// Returns only messages with a higher seq.
     pub after: u64,
-    /// How many of the newest at most.
+    /// The maximum number of recent messages.
     #[rkyv(with = AsCount)]
     pub count_max: usize,
-    /// The reader has read everything up to this seq: of its own messages only later ones matter.
-    /// Or [`Self::PLACE_ONLY`].
+    /// The reader's read position, or [`Self::METADATA_ONLY`]. The reader's own messages matter
+    /// only above it.
     pub read_to: u64,
 }
 
 impl SummaryQuery {
-    /// As [`Self::read_to`]: only seqs and times are wanted. Messages may come without their content, and
+    /// As [`Self::read_to`], requests only seqs and timestamps. Payloads may be omitted, and
     /// [`Summary::own_seq`] is not looked up.
     pub const PLACE_ONLY: u64 = u64::MAX;
 
-    /// Whether it asks for seqs and times only.
     pub fn wants_place_only(&self) -> bool {
         self.read_to == Self::PLACE_ONLY
     }
 }
 
-/// One answer of [`Read::Summaries`].
+/// One result of [`Read::Summaries`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Summary {
     /// The channel's last seq; 0 when it has none.
@@ -111,13 +105,13 @@ pub struct Summary {
     /// The last seq that the reader sent itself; may be 0 when none is above
     /// [`SummaryQuery::read_to`].
     pub own_seq: u64,
-    /// The newest messages above the bound, newest first.
+    /// The newest messages above [`SummaryQuery::after`], newest first.
     #[rkyv(with = rkyv::with::Map<Shared>)]
     pub recents: Vec<SharedMessage>,
 }
 
 impl Summary {
-    /// Where only the place is wanted.
+    /// For metadata-only queries.
     pub fn leave_out_contents(&mut self) {
         for message in &mut self.recents {
             SharedMessage::make_mut(message).payload = Bytes::new();
@@ -128,7 +122,7 @@ impl Summary {
 /// The rows of a channel.
 #[derive(Clone, Debug, Default)]
 pub struct ChannelRows {
-    /// Its flags; `None`: it was never made.
+    /// `None` if the channel was never created.
     pub info: Option<ChannelInfo>,
     /// When they were set.
     pub times: Times,
@@ -156,7 +150,7 @@ pub struct UserRows {
 }
 
 impl UserRows {
-    /// Adds a row of the user's conversations, or of its devices' places in commands.
+    /// Adds a conversation, command device or cursor row.
     pub fn add(&mut self, row: Row) {
         if let Row::Conversation { channel, conversation: Some(conversation), .. } = row {
             self.conversations.push((channel, conversation));
@@ -171,46 +165,45 @@ impl UserRows {
     }
 }
 
-/// What a shard needs of a slot before its first step with it.
+/// The rows that a shard needs to open a Raft group.
 #[derive(Clone, Debug, Default)]
 pub struct SlotRows {
     /// The last applied entry, if any.
     pub applied: Option<LogId>,
-    /// Remembered sends by entry index, ascending.
+    /// Deduplication records by entry index, ascending.
     pub dedupe: Vec<(u64, Vec<DedupeRecord>)>,
     /// Outbox rows: target, index, changes; ascending by (target, index).
     pub outbox: Vec<(SlotId, u64, Bytes)>,
-    /// By source slot: the index up to which its outbox is taken over.
+    /// The last applied outbox index of each source Raft group.
     pub received: Vec<(SlotId, u64)>,
-    /// The cluster's own keys (group 0 only).
+    /// Metadata keys (metadata group only).
     pub cluster: Vec<(String, Bytes)>,
-    /// Which notices there are.
     pub notices: NoticeHead,
 }
 
-/// The answer to a [`Read`].
+/// The result of a [`Read`].
 #[derive(Clone, Debug)]
 pub enum Rows {
     /// To [`Read::Channel`].
     Channel(ChannelRows),
     /// To [`Read::User`].
     User(UserRows),
-    /// To [`Read::Users`], in the order of the question.
+    /// To [`Read::Users`], in request order.
     Users(Vec<UserRows>),
     /// To [`Read::Messages`].
     Messages(Vec<SharedMessage>),
-    /// To [`Read::Summaries`], in the order of the question.
+    /// To [`Read::Summaries`], in request order.
     Summaries(Vec<Summary>),
     /// To [`Read::Find`]; `None`: there is no such message.
     Found(Vec<Option<SharedMessage>>),
-    /// To [`Read::Stream`]; empty: there is none.
+    /// To [`Read::Stream`]; empty if it does not exist.
     Stream(Vec<StreamPart>),
-    /// To [`Read::Streams`], in the order of the question; one without lanes: there is none.
+    /// To [`Read::Streams`], in request order. A missing stream has no substreams.
     Streams(Vec<StreamView>),
     /// To [`Read::Scan`].
     Scanned(ScanPage),
-    /// The store could not answer; the text is for the log.
+    /// The read failed, with an error message for the log.
     Failed(String),
-    /// To [`Read::Notices`].
+    /// To [`Read::Webhooks`].
     Notices(Vec<StoredNotice>),
 }

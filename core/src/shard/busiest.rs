@@ -1,25 +1,26 @@
-//! Which channels get the most messages: counted over 10 s at the slots' leaders, within a bound.
+//! Tracks the channels with the most messages. Raft group leaders count over 10 s windows, in
+//! bounded memory.
 
 use crate::{id::ChannelId, map::Map};
 
-/// How long messages are counted before the counts are shown.
+/// The length of a counting window.
 const WINDOW_MS: u64 = 10_000;
-/// Channels that are counted at once. Beyond them those with few messages lose their counts, never the
-/// busiest (Misra and Gries, 1982).
+/// The maximum number of channels tracked. Beyond it, quiet channels lose their counts but the
+/// busiest never do (Misra and Gries, 1982).
 const COUNTED_MAX: usize = 512;
-/// How many are shown.
+/// The number of channels reported.
 const SHOWN_MAX: usize = 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Busiest {
     window: u64,
     counts: Map<ChannelId, u64>,
-    /// Of the window before.
+    /// The result of the previous window.
     shown: Vec<(ChannelId, u64)>,
 }
 
 impl Busiest {
-    /// A channel got a message.
+    /// Counts one message for `channel`.
     pub(crate) fn count(&mut self, channel: &ChannelId, now_ms: u64) {
         self.turn(now_ms);
         if let Some(count) = self.counts.get_mut(channel) {
@@ -34,13 +35,13 @@ impl Busiest {
         }
     }
 
-    /// The busiest with their messages in the last whole window.
+    /// The busiest channels of the last complete window, with their message counts.
     pub(crate) fn shown(&mut self, now_ms: u64) -> Vec<(ChannelId, u64)> {
         self.turn(now_ms);
         self.shown.clone()
     }
 
-    /// Begins the next window when its time has come.
+    /// Starts the next window if the current one has ended.
     fn turn(&mut self, now_ms: u64) {
         let window = now_ms / WINDOW_MS;
         if window == self.window {

@@ -1,20 +1,30 @@
-//! What the parts of a shard do when a slot has another leader, or a node comes or goes.
+//! Failover: how a shard handles leader changes and peers going up or down.
 //!
-//! - **Nothing is lost on the way.** Sends and questions stay with who asked until answered, and go again after
-//!   a change of leader or a broken link; epochs keep a connection's sends in order, the dedupe window makes
-//!   repeats harmless. A follower keeps the last messages that the leader has not called delivered, and
-//!   delivers them when it leads.
-//! - **Presence.** A shard announces its sessions to whoever leads their users' slots, whenever that changes. What
-//!   goes by at sessions that a leader does not reach is noted, and told to all nodes that it reaches: whoever
-//!   reaches those sessions ends them, and their clients come again and read. All others stay connected,
-//!   however long an election takes. A node that most others are lost to ends its clients' connections, so that
-//!   they look for a better one.
-//! - **Order at the socket.** Two leaders may push the same message, or an older one later. A session remembers
-//!   which seqs of a channel it was pushed: what it has is not pushed again, and what comes too late ends it rather
-//!   than leave out of order.
-//! - **A graceful stop.** Each group goes to a voter that was asked whether it would lead; then listeners and idle
-//!   HTTP connections close, each client's connection ends when no send of it waits, at the latest after 500 ms,
-//!   and when all shards are quiet they end together.
+//! - **No loss in transit.** The originating shard retains sends and requests until they are
+//!   answered, and
+//!   retransmits them after a leader change or link failure. Epochs keep a connection's sends in
+//!   order, and the
+//!   deduplication window makes retransmission harmless. A follower retains the messages that the
+//!   leader has not
+//!   reported as delivered, and delivers them if it becomes leader.
+//! - **Presence.** A shard announces its sessions to their presence owner whenever that owner
+//!   changes. A leader
+//!   records pushes missed by unreachable sessions and reports them to all reachable nodes. Any
+//!   node that can reach
+//!   those sessions closes them, so that their clients reconnect and resync. All other sessions
+//!   stay connected,
+//!   however long an election takes. A node partitioned from the majority disconnects its clients,
+//!   so that they
+//!   move to another node.
+//! - **Order at the socket.** Two leaders may push a message twice or out of order. Each session
+//!   tracks the seqs
+//!   pushed per channel: duplicates are dropped, and a late message closes the session instead of
+//!   being written.
+//! - **Graceful shutdown.** Leadership of each Raft group is transferred to a voter that has agreed
+//!   to lead. Then
+//!   listeners and idle HTTP connections close. Each client connection closes once it has no
+//!   pending send, or
+//!   after 500 ms at most. The shards exit together once all are idle.
 
 use super::{
     CLUSTER_SLOT, Shard, context::Context, routing::shards_of, session::Sessions, slot::Kept,
@@ -29,11 +39,11 @@ use crate::{
     request::{Failure, Reply},
 };
 
-/// Sessions in one announcement.
+/// The maximum number of sessions in one announcement chunk.
 const ANNOUNCED_MAX: usize = 1_024;
 
 impl Shard {
-    /// This shard leads the slot now.
+    /// Takes over as leader of a Raft group.
     pub(super) fn begin_to_lead(&mut self, slot: SlotId) {
         let ctx = &mut self.ctx;
         let Some(kept) = self.slots.undelivered(slot, ctx.now.clock_ms()) else {
@@ -45,7 +55,7 @@ impl Shard {
         self.presence.begin(ctx, slot);
         self.delivery.send_unrouted(ctx, slot);
         self.resync_if_dropped(slot);
-        // What the last leader may not have delivered (G8).
+        // Redeliver the messages that the previous leader may not have delivered (G8).
         for kept in kept {
             self.deliver_kept(slot, kept);
         }
@@ -71,7 +81,7 @@ impl Shard {
         }
     }
 
-    /// A message that the last leader may not have delivered.
+    /// Delivers a message that the previous leader may not have delivered.
     fn deliver_kept(&mut self, slot: SlotId, kept: Kept) {
         let ctx = &mut self.ctx;
         let Kept { index, applied_ms, message, recipients } = kept;
@@ -82,7 +92,7 @@ impl Shard {
         self.delivery.deliver(ctx, &mut self.store, what, (except, completion));
     }
 
-    /// Another replica keeps a message of before this node ran anew.
+    /// Handles a message that another replica retained from before this node restarted.
     pub(super) fn on_undelivered(&mut self, slot: SlotId, kept: Kept) {
         let is_news = self.slots.recall(slot, kept.clone());
         if is_news && self.ctx.leads(slot) {
@@ -90,7 +100,7 @@ impl Shard {
         }
     }
 
-    /// This shard does not lead the slot any more.
+    /// Steps down as leader of a Raft group.
     pub(super) fn resign(&mut self, slot: SlotId) {
         let ctx = &mut self.ctx;
         ctx.routing.resign(slot);
@@ -104,7 +114,7 @@ impl Shard {
         self.delivery.leave_slot(ctx, slot);
     }
 
-    /// Somebody says who leads a slot.
+    /// Handles a report of a Raft group's leader.
     pub(super) fn on_leader(&mut self, slot: SlotId, leader: Option<NodeId>, term: u64) {
         let ctx = &mut self.ctx;
         if !ctx.routing.is_news(slot, leader, term) {
@@ -115,7 +125,7 @@ impl Shard {
         }
         ctx.routing.set_leader(slot, leader, term);
         self.delivery.take_back_parcels(ctx, slot);
-        // What waits here to be delivered to a slot that another shard leads is turned away.
+        // Reroute queued deliveries for a Raft group that another shard now leads.
         if ctx.routing.shard_of(slot) != Some(ctx.me()) {
             self.presence.end(slot);
             self.delivery.leave_slot(ctx, slot);
@@ -138,8 +148,7 @@ impl Shard {
             }
             PeerState::Dead => {
                 self.lose_node(node);
-                // Its clients are better off on another node, which they look for when their connection
-                // ends (G12).
+                // Disconnect clients so that they reconnect to a node that can serve them (G12).
                 if self.ctx.routing.is_cut_off() {
                     self.sessions.end_all(&mut self.ctx);
                 }
@@ -152,7 +161,7 @@ impl Shard {
         }
     }
 
-    /// Nobody waits for a node any more, or for its sessions.
+    /// Stops waiting for a node and its sessions.
     fn lose_node(&mut self, node: NodeId) {
         let ctx = &mut self.ctx;
         ctx.routing.set_dead(node);
@@ -171,7 +180,7 @@ impl Shard {
             for (slot, state) in self.slots.led(ctx) {
                 self.delivery.completions.meet_followers(slot, state.applied());
             }
-            // They hear of it before one of them can lead.
+            // Followers must learn the delivered index before one of them can become leader.
             self.next_housekeeping_ms = 0;
         }
         let is_new = known.is_some_and(|known| known.incarnation != incarnation);
@@ -200,13 +209,14 @@ impl Shard {
         self.slots.share_undelivered(ctx, node);
     }
 
-    /// Ends a step: slots that moved get their sessions announced and what is kept for them;
-    /// whatever is due goes out.
+    /// At the end of a turn, announces sessions and retransmits pending work to Raft groups whose
+    /// route changed, then runs the retries that are due.
     pub(super) fn settle(&mut self) {
         let ctx = &mut self.ctx;
         let moved = ctx.routing.take_moved();
         if !moved.is_empty() {
-            // Before any login: an announcement replaces what the leader knows.
+            // This must precede any login, because an announcement replaces the leader's session
+            // list.
             announce(ctx, &self.sessions, &moved);
             for (conn, id) in ctx.repeat_requests(&moved) {
                 self.sessions.set_login_id(conn, id);
@@ -226,7 +236,7 @@ impl Shard {
     }
 }
 
-/// Tells the leaders of these slots which sessions are here.
+/// Announces this shard's sessions to the leaders of the given Raft groups.
 fn announce(ctx: &mut Context, sessions: &Sessions, slots: &Set<SlotId>) {
     let mut by_slot: Map<SlotId, Vec<Announced>> = Map::default();
     for slot in slots {

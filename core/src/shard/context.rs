@@ -1,5 +1,5 @@
-//! What every part of a shard is handed: which shard it is, the time, the settings, who else is there, and
-//! where effects go.
+//! State shared by all components of a shard: its identity, the time, settings, routing and
+//! outgoing effects.
 
 use std::{collections::VecDeque, hash::Hash, sync::Arc};
 
@@ -30,23 +30,24 @@ pub(crate) struct Context {
     pub(crate) now: Now,
     pub(crate) rng: ChaCha12Rng,
     pub(crate) ids: MessageIds,
-    /// Marks what this shard asks and sends in this incarnation of the process.
+    /// Tags this shard's requests and sends with the current incarnation of the process.
     pub(crate) incarnation: u64,
-    /// Numbers begin anywhere, so that an answer meant for an earlier incarnation fits nothing.
+    /// Starts at a random value, so that a response meant for an earlier incarnation matches
+    /// nothing.
     number: u64,
-    /// What others than the receiver of webhooks want to hear of messages.
+    /// The message events that consumers other than the webhook receiver subscribe to.
     pub(crate) tells: u8,
-    /// Of the entries that this shard may write; 0: it has not been told yet.
+    /// The entry format that this shard may write; 0 until it is known.
     pub(crate) format: u8,
     pub(crate) draining: bool,
     pub(crate) disk: DiskStatus,
-    /// So much is on its way to sessions that senders must wait.
+    /// Whether the delivery backlog is large enough to apply backpressure to senders.
     pub(crate) is_overloaded: bool,
     /// Callers of this shard's API that wait for a reply.
     callers: Set<RequestToken>,
     refusals: Refusals,
     empty: Name,
-    /// Who leads what, and what is kept until it is answered.
+    /// Leaders, peers, and the sends and requests that await a response.
     pub(crate) routing: Routing,
     pub(crate) vars: Vars,
     pub(crate) busiest: Busiest,
@@ -56,35 +57,35 @@ pub(crate) struct Context {
     pub(crate) limits: SendLimits,
     /// Sends that wait for a verdict.
     pub(crate) hooks: Hooks,
-    /// Answers to sends of sessions of this shard: written when the current frame is done with.
+    /// SENDACKs for this shard's sessions, written once the current frame has been processed.
     pub(crate) acks: VecDeque<(Origin, (i64, u64, Reason))>,
-    /// What this shard tells itself, handled before the next event.
+    /// Local tasks, which run before the next event.
     pub(crate) local: VecDeque<Task>,
     pub(crate) out: Outbox,
 }
 
-/// What was refused.
+/// The kind of operation that was rejected, for logging.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Refused {
-    /// Whatever came before a CONNECT that can be read.
+    /// A connection that has not sent a valid CONNECT.
     Connection,
     Connect,
     Send,
 }
 
-/// What a SENDACK says.
+/// The reason reported in a SENDACK.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Reason {
-    /// By a rule.
+    /// A built-in reason code.
     Code(Code),
-    /// A hook refuses it, with any number.
+    /// Rejected by a hook, with a code of its choice.
     Hook(u8),
-    /// No hook has judged it.
+    /// No hook returned a verdict.
     Unjudged,
 }
 
 impl Reason {
-    /// A hook that refuses a SEND can't call that a success.
+    /// Converts a hook's rejection code, which must never be reported as success.
     pub(crate) fn of_hook(reason: u8) -> Self {
         if reason <= Code::Success.into() { Self::Unjudged } else { Self::Hook(reason) }
     }
@@ -93,7 +94,7 @@ impl Reason {
         matches!(self, Self::Code(Code::Success))
     }
 
-    /// For the log.
+    /// A description for logging.
     pub(crate) fn cause(self) -> &'static str {
         match self {
             Self::Code(code) => cause(code),
@@ -155,7 +156,7 @@ impl Context {
         }
     }
 
-    /// This shard.
+    /// This shard's address.
     pub(crate) fn me(&self) -> ShardAddr {
         ShardAddr { node: self.settings.node, shard: self.id }
     }
@@ -169,22 +170,23 @@ impl Context {
         SlotId::of(id, self.settings.slot_count)
     }
 
-    /// Whether this shard leads the slot, as far as its replica knows.
+    /// Whether this shard leads the Raft group, according to its replica.
     pub(crate) fn leads(&self, slot: SlotId) -> bool {
         self.routing.leads(slot)
     }
 
-    /// Whether it leads, and nobody else can: what it reads is the newest there is (G7).
+    /// Whether this shard leads with a valid lease, so that local reads are up to date (G7).
     pub(crate) fn leads_now(&self, slot: SlotId) -> bool {
         self.routing.leads_until(slot) > self.now.mono_ms
     }
 
-    /// Whether this shard leads the slot, and nobody is known to lead it with a higher term.
+    /// Whether this shard leads the Raft group and knows of no leader with a higher term.
     pub(crate) fn is_home(&self, slot: SlotId) -> bool {
         self.leads(slot) && self.routing.is_leader_here(slot)
     }
 
-    /// What is told of a message if it is stored as such: the receiver of webhooks hears it, or a plugin.
+    /// The events that a stored message of this channel type raises, for the webhook receiver or a
+    /// plugin.
     pub(crate) fn tells_of(&self, channel_kind: u8) -> u8 {
         let others =
             if channel_kind == kind::AGENT { self.tells & !tell::OFFLINE } else { self.tells };
@@ -206,19 +208,19 @@ impl Context {
         }
     }
 
-    /// A caller of this shard's API waits.
+    /// Registers an API caller that is waiting for a reply.
     pub(crate) fn await_reply(&mut self, token: RequestToken) {
         self.callers.insert(token);
     }
 
-    /// Answers a caller of this shard's API. A late answer finds nobody.
+    /// Replies to an API caller on this shard. A late reply is dropped.
     pub(crate) fn give_reply(&mut self, token: RequestToken, reply: Reply) {
         if self.callers.swap_remove(&token) {
             self.out.effects.push(Effect::Reply { token, reply });
         }
     }
 
-    /// Answers whoever has sent a message through this shard.
+    /// Reports the result of a send to the session or API caller that submitted it.
     pub(crate) fn answer_sender(&mut self, origin: Origin, message_id: i64, seq: u64, code: Code) {
         match origin {
             Origin::Session { .. } => {
@@ -228,7 +230,7 @@ impl Context {
         }
     }
 
-    /// Tells a session that its message goes no further.
+    /// Reports to a session that its message was rejected.
     pub(crate) fn refuse_sender(&mut self, origin: Origin, message_id: i64, reason: Reason) {
         self.acks.push_back((origin, (message_id, 0, reason)));
     }
@@ -241,21 +243,21 @@ impl Context {
         self.out.effects.push(Effect::Warn(text));
     }
 
-    /// Has the log say that something of `who` was refused.
+    /// Logs a rejection, suppressing repeats.
     pub(crate) fn log_refusal(&mut self, what: Refused, who: &str, why: &str) {
         if let Some(line) = self.refusals.tell(what.name(), who, why, self.now.mono_ms) {
             self.warn(line);
         }
     }
 
-    /// Has the log give a hint about something, once in a while.
+    /// Logs a warning, rate-limited per `about` key.
     pub(crate) fn hint(&mut self, about: impl Hash, text: impl FnOnce() -> String) {
         if self.refusals.reminds(about, self.now.mono_ms) {
             self.warn(text());
         }
     }
 
-    /// One allocation serves all empty names.
+    /// An empty name that shares one allocation with all others.
     pub(crate) fn empty_name(&self) -> Name {
         self.empty.clone()
     }

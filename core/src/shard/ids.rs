@@ -1,19 +1,22 @@
-//! Message ids: 63-bit snowflakes (docs/protocol.md#message-ids), unique in the cluster without asking anybody.
+//! Message IDs: 63-bit snowflakes (docs/protocol.md#message-ids), unique in the cluster without
+//! coordination.
 
 use crate::id::{MESSAGE_EPOCH_MS, NodeId, ShardId};
 
 const NODE_BITS: u32 = 10;
 const COUNTER_BITS: u32 = 12;
-/// Ids that come faster than a clock that stands has numbers for have so much more time.
+/// Headroom below the persisted limit, used when the counter overflows while the timestamp cannot
+/// advance.
 const SPARE_MS: i64 = 1_000;
 
-/// The time between two ids, in milliseconds.
+/// The time between two IDs, in milliseconds.
 pub(crate) fn ms_between(id: i64, other: i64) -> u64 {
     id.abs_diff(other) >> (NODE_BITS + COUNTER_BITS)
 }
 
-/// Makes ids: milliseconds, node, counter. The shards of a node share the counter's values by
-/// their low bits. A clock that stands or goes back is outrun, never followed, and so is one from before the ids began.
+/// Generates IDs from a millisecond timestamp, the node ID and a counter. The shards of a node use
+/// interleaved counter values. IDs keep increasing even if the clock stops, goes backwards or
+/// precedes the ID epoch.
 #[derive(Debug)]
 pub(crate) struct MessageIds {
     node: i64,
@@ -21,7 +24,8 @@ pub(crate) struct MessageIds {
     stride: i64,
     last_ms: i64,
     counter: i64,
-    /// Later times are not used before it is on disk that they may have been. 0 until the first word of it.
+    /// The highest timestamp reserved on disk; later ones are not used. 0 until the first
+    /// reservation is reported.
     until_ms: i64,
 }
 
@@ -38,13 +42,15 @@ impl MessageIds {
         if after_ms >= self.last_ms {
             (self.last_ms, self.counter) = (after_ms + 1, self.first);
         }
-        // A node that is new has nothing on disk, and may say so after it has written its first limit.
+        // A new node has no persisted limit, and that report may arrive after its first limit was
+        // written.
         if until_ms < i64::MAX || !self.may_be_drawn() {
             self.until_ms = until_ms - SPARE_MS;
         }
     }
 
-    /// Whether it is known which ids an earlier run of the node may have drawn.
+    /// Whether IDs can be generated, which requires knowing the range that earlier runs may have
+    /// used.
     pub(crate) fn may_be_drawn(&self) -> bool {
         self.until_ms != 0
     }
@@ -78,7 +84,7 @@ mod tests {
             ids.set_times(0, i64::MAX);
             let mut last = 0;
             for n in 0..10_000 {
-                // The clock stands, then goes back.
+                // The clock stops, then goes backwards.
                 let id = ids.next(1_700_000_000_000 - n / 100);
                 assert!(id > last);
                 last = id;
@@ -87,7 +93,7 @@ mod tests {
         }
     }
 
-    /// Boards without a battery begin in 1970, and again after each loss of power.
+    /// Boards without a clock battery start in 1970 after every power loss.
     #[test]
     fn ids_rise_over_restarts_whatever_the_clock_does() {
         const HOUR_MS: i64 = 3_600_000;
@@ -98,7 +104,7 @@ mod tests {
             kept_ms = begin_ms.max(after_ms).max(MESSAGE_EPOCH_MS) + 10_000;
             ids.set_times(after_ms, kept_ms);
             for n in 0..10_000 {
-                // The right time comes from the network before it is on disk that it was used.
+                // NTP corrects the clock before the new time is reserved on disk.
                 let unix_ms = if n < 5_000 { begin_ms } else { begin_ms + HOUR_MS };
                 let id = ids.next(unix_ms);
                 assert!(id > last, "{n} ids after {begin_ms}");

@@ -1,8 +1,9 @@
-//! How many SENDs a user, an address and a channel may make in a second (docs/settings.md#limits). Off unless set: nothing is
-//! counted then.
+//! Send rate limits per user, IP address and channel (docs/settings.md#limits). They are disabled
+//! by default, and then nothing is counted.
 //!
-//! A channel is counted where it is led. Users and addresses are counted by the shards of their connections, which tell
-//! each other of a node what was spent: too much gets through for as long as that takes.
+//! A channel is counted by its leader. Users and addresses are counted by their connections'
+//! shards, which periodically share usage within the node. A limit can be exceeded between those
+//! updates.
 
 use std::{hash::Hash, net::IpAddr};
 
@@ -17,21 +18,22 @@ use crate::{
 use super::context::Context;
 
 const SECOND_US: u64 = 1_000_000;
-/// Users, addresses or channels that are counted at once. With more within a second, others are not counted.
+/// The maximum number of users, addresses or channels tracked. Further ones within the same second
+/// are not limited.
 const COUNT_MAX: usize = 65_536;
-/// How often it is looked who has not sent of late, when all are taken.
+/// The interval between sweeps for idle keys while the table is full.
 const SWEEP_US: u64 = 100_000;
-/// How often shards tell each other.
+/// The interval between usage updates to other shards.
 const TELL_US: u64 = 20_000;
-/// What may be told at once.
+/// The maximum number of entries in one usage update.
 const TOLD_MAX: usize = 4_096;
 
-/// A bucket for each key. It holds what may come in a second, and fills up in one.
+/// One token bucket per key. Each holds one second's allowance and refills in one second.
 #[derive(Debug)]
 pub(crate) struct Buckets<K> {
-    /// What one SEND takes, in µs of filling up; 0: there is no bound.
+    /// The cost of one SEND, in µs of refill time; 0 disables the limit.
     cost_us: u64,
-    /// When each is full again.
+    /// The time at which each bucket is full again.
     full_us: Map<K, u64>,
     swept_us: u64,
 }
@@ -46,13 +48,13 @@ impl<K: Hash + Eq + Clone> Buckets<K> {
         self.cost_us > 0
     }
 
-    /// Whether there is something left for one SEND.
+    /// Whether the bucket has a token for one SEND.
     pub(crate) fn has_room(&self, key: &K, now_us: u64) -> bool {
         !self.is_on()
             || self.full_us.get(key).is_none_or(|full| full + self.cost_us <= now_us + SECOND_US)
     }
 
-    /// So many SENDs have come.
+    /// Consumes tokens for `count` SENDs.
     pub(crate) fn spend(&mut self, key: &K, count: u32, now_us: u64) {
         if !self.is_on() {
             return;
@@ -68,27 +70,27 @@ impl<K: Hash + Eq + Clone> Buckets<K> {
             None => return,
         };
         let spent = u64::from(count).saturating_mul(self.cost_us);
-        // What several shards have let through beyond it is made up for, up to a second's worth.
+        // Excess admitted by other shards is carried as debt, up to one second's allowance.
         *full = (*full).max(now_us).saturating_add(spent).min(now_us + 2 * SECOND_US);
     }
 }
 
-/// Which bound a SEND was refused by.
+/// The limit that rejected a SEND.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Limited {
     User,
     Address,
 }
 
-/// The bounds of a shard.
+/// The rate limiters of a shard.
 #[derive(Debug)]
 pub(crate) struct SendLimits {
     users: Buckets<Name>,
     addresses: Buckets<IpAddr>,
     pub(crate) channels: Buckets<ChannelId>,
-    /// System accounts, which have none.
+    /// System accounts, which are not limited.
     exempt: Set<Name>,
-    /// What the other shards have yet to hear, by user and address.
+    /// Usage not yet reported to the other shards, by user and address.
     spent: Map<(Name, IpAddr), u32>,
     told_us: u64,
 }
@@ -105,17 +107,17 @@ impl SendLimits {
         }
     }
 
-    /// Whether users or addresses are counted.
+    /// Whether a per-user or per-address limit is set.
     pub(crate) const fn are_on(&self) -> bool {
         self.users.is_on() || self.addresses.is_on()
     }
 
-    /// These uids may send what they like.
+    /// Sets the uids that are exempt from rate limits.
     pub(crate) fn set_exempt(&mut self, uids: impl Iterator<Item = Name>) {
         self.exempt = uids.collect();
     }
 
-    /// A user wants to send one more.
+    /// Acquires a token for one SEND from both the user's and the address's bucket.
     fn take(&mut self, uid: &Name, address: IpAddr, now_us: u64) -> Result<(), Limited> {
         if self.exempt.contains(uid) {
             return Ok(());
@@ -135,12 +137,12 @@ impl SendLimits {
         Ok(())
     }
 
-    /// When the other shards are to hear what was spent.
+    /// When the next usage update is due.
     pub(crate) fn tells_at_ms(&self) -> Option<u64> {
         (!self.spent.is_empty()).then(|| (self.told_us + TELL_US).div_ceil(1_000))
     }
 
-    /// Another shard of this node has let these through.
+    /// Applies usage reported by another shard of this node.
     pub(crate) fn hear(&mut self, spent: &[Spent], now_us: u64) {
         for Spent { uid, address, count } in spent {
             self.users.spend(uid, *count, now_us);
@@ -150,12 +152,12 @@ impl SendLimits {
 }
 
 impl Context {
-    /// The time by which SENDs are counted.
+    /// The rate limiters' clock.
     pub(crate) fn now_us(&self) -> u64 {
         self.now.mono_ms.saturating_mul(1_000)
     }
 
-    /// Whether a session may send one more, by its user and its address.
+    /// Charges one send to its user and address. Returns whether both limits allow it.
     pub(crate) fn may_send(&mut self, uid: &Name, address: IpAddr) -> bool {
         let taken = self.limits.take(uid, address, self.now_us());
         match taken {
@@ -166,7 +168,7 @@ impl Context {
         taken.is_ok()
     }
 
-    /// Tells the other shards of this node what was spent here, once in a while.
+    /// Reports local usage to the node's other shards, if an update is due.
     pub(crate) fn tell_spent(&mut self) {
         let now_us = self.now_us();
         if self.limits.spent.is_empty() || now_us < self.limits.told_us + TELL_US {

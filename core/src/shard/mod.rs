@@ -1,20 +1,23 @@
-//! A shard: connections, sessions, and the slots that live on this core. One pure step at a time.
+//! A shard: the connections, sessions and Raft group replicas of one core, driven by a pure step
+//! function.
 //!
-//! Each part owns its state and can only touch what it is handed; `Shard` orders turns. What one part wants
-//! another to do is a [`Task`], done before the next event.
+//! Each component owns its state and can access only what it is passed; `Shard` sequences them. A
+//! component requests work from another by queuing a [`Task`], which runs before the next event.
 //!
-//! | part | owns |
+//! | component | owns |
 //! |---|---|
-//! | `context` | time, settings, the way out; `routing`: who leads what, what is kept until it is answered |
-//! | `session` | connections: log-ins, sends, pushes, acknowledgements; `hooks`: sends that somebody outside judges |
-//! | `presence` | who is logged in where |
-//! | `channel` | members, lists and flags: who may write; command cursors |
+//! | `context` | time, settings and outgoing effects |
+//! | `routing` | leaders and peers; sends and requests that await a response |
+//! | `session` | connections: logins, sends, pushes, acknowledgements |
+//! | `hooks` | sends that await external moderation |
+//! | `presence` | the location of each user's sessions |
+//! | `channel` | send authorization; command cursors |
 //! | `flow` | channel windows, and the sends that wait for them |
-//! | `slot` | entries proposed, committed and applied; what other slots have to take over |
-//! | `delivery` | the way of a message to sessions anywhere |
-//! | `store` | rows in memory, and reads that are under way |
-//! | `webhook` | what the receiver of webhooks is told |
-//! | `systems` | system accounts |
+//! | `replica` | proposed, committed and applied entries; the outbox to other Raft groups |
+//! | `delivery` | fan-out of messages to sessions on any node |
+//! | `cache` | cached rows and in-flight storage reads |
+//! | `webhook` | pending webhook events |
+//! | `system_accounts` | the list of system accounts |
 
 mod busiest;
 mod channel;
@@ -69,16 +72,16 @@ use crate::{
 
 pub use slot::SYSTEM_UID_PREFIX;
 
-/// The slot of group 0, which replicates the cluster's own state.
+/// The ID of the metadata group, which replicates the cluster's own state.
 pub const CLUSTER_SLOT: SlotId = SlotId(u16::MAX);
 
-/// How often what is kept is looked after while there is any.
+/// The interval between housekeeping passes while any work is pending.
 const HOUSEKEEPING_MS: u64 = 500;
 
 /// How soon fan-out is tried again while client sockets are congested.
 const CONGESTION_MS: u64 = 2;
 
-/// One core's share of a node. Reachable from one thread; does nothing but [`Shard::step`].
+/// One core's share of a node. It is confined to one thread and advances only in [`Shard::step`].
 pub struct Shard {
     ctx: Context,
     sessions: Sessions,
@@ -91,11 +94,11 @@ pub struct Shard {
     systems: Systems,
     early_sends: EarlySends,
     next_housekeeping_ms: u64,
-    /// Whether something may have to be looked after.
+    /// Whether housekeeping may be needed.
     may_be_busy: bool,
 }
 
-/// What events for the receiver of webhooks are made of.
+/// Borrows the state from which webhook events are built.
 macro_rules! sources {
     ($shard:ident) => {
         &mut Sources {
@@ -106,7 +109,7 @@ macro_rules! sources {
     };
 }
 
-/// What sends are judged by.
+/// Borrows the state needed to authorize sends.
 macro_rules! judge {
     ($shard:ident) => {
         &mut Judge {
@@ -119,8 +122,8 @@ macro_rules! judge {
 use {judge, sources};
 
 impl Shard {
-    /// An empty shard. `seed` must be unguessable and differ at each start: keys, salts and the
-    /// proposer number come from it.
+    /// Creates an empty shard. `seed` must be unpredictable and differ at each start: keys, salts
+    /// and the proposer ID derive from it.
     pub fn new(id: ShardId, settings: Arc<Settings>, seed: [u8; 32]) -> Self {
         let mut ctx = Context::new(id, settings, seed);
         let proposer = ctx.rng.next_u64();
@@ -140,8 +143,9 @@ impl Shard {
         }
     }
 
-    /// One turn: reads all events of `inbox`, leaves effects in `outbox`. Bounded work per event;
-    /// large fan-outs are cut into slices (`Stepped::more`). Both must be cleared by the caller.
+    /// Runs one turn: consumes all events in `inbox` and appends effects to `outbox`. The caller
+    /// must clear both. Work per event is bounded; large fan-outs are sliced across turns
+    /// (`Stepped::more`).
     pub fn step(&mut self, now: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
         self.ctx.now = now;
         self.delivery.begin_step();
@@ -187,7 +191,7 @@ impl Shard {
         self.store.shrink(&self.ctx);
         self.sessions.seal(&mut self.ctx);
         std::mem::swap(&mut self.ctx.out, outbox);
-        // The answer is in all slots, too many to ask after every event.
+        // `is_busy` scans every replica, which is too expensive to do on each turn.
         self.may_be_busy = !looks_closely || self.is_busy();
         let has_output = self.delivery.has_pushes() || self.sessions.is_retransmitting();
         let more = self.has_work() || (has_output && !is_congested);
@@ -215,7 +219,7 @@ impl Shard {
         self.do_tasks();
     }
 
-    /// Has the SENDs that were read go on, before something else may end their sessions.
+    /// Submits the SENDs read so far, before another event can close their sessions.
     fn take_sends(&mut self) {
         self.sessions.take_sends(&mut self.ctx);
         self.do_tasks();
@@ -398,7 +402,7 @@ impl Shard {
         }
     }
 
-    /// Whether something must be looked after though nothing happens.
+    /// Whether housekeeping is needed even if no event arrives.
     fn is_busy(&self) -> bool {
         self.ctx.routing.send_count() > 0
             || self.delivery.counts().1 > 0
@@ -406,7 +410,7 @@ impl Shard {
             || self.webhook.is_busy(&self.slots)
     }
 
-    /// When something is due though nothing happens.
+    /// The earliest timer deadline.
     fn wake_at_ms(&self, retry_ms: Option<u64>) -> Option<u64> {
         let routing = &self.ctx.routing;
         let due = [
@@ -426,8 +430,8 @@ impl Shard {
         due.into_iter().flatten().min()
     }
 
-    /// Whether nothing waits here: no send or change without its answer, no push on its way, no
-    /// client that is to go, or has gone and may have to be rung.
+    /// Whether the shard has no unanswered send or write, no push in flight, no client left to
+    /// drain, and no pending offline check for a disconnected client.
     pub fn is_idle(&self) -> bool {
         let is_done = || {
             self.delivery.moving_count() == 0
@@ -443,7 +447,7 @@ impl Shard {
             && (self.ctx.is_hopeless() || is_done())
     }
 
-    /// What keeps it from being idle, in a line for the log.
+    /// A one-line summary of pending work, for logging.
     pub fn unfinished(&self) -> String {
         let (jobs, parcels) = self.delivery.counts();
         format!(

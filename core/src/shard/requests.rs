@@ -1,4 +1,4 @@
-//! What the HTTP API asks (see [`crate::request`]): each request goes to the part that can answer it.
+//! Dispatches HTTP API requests (see [`crate::request`]) to the components that serve them.
 
 mod channels;
 mod cluster_keys;
@@ -33,11 +33,11 @@ use crate::{
     row::Read,
 };
 
-/// Events that are looked through for one answer.
+/// The maximum number of pending webhook events scanned per request.
 const UNTOLD_COUNT_MAX: usize = 4_096;
 
 impl Shard {
-    /// A request of this shard's API.
+    /// Validates and routes an API request that arrived on this shard.
     pub(super) fn on_request(&mut self, token: RequestToken, to: Target, request: Request) {
         let ctx = &mut self.ctx;
         ctx.await_reply(token);
@@ -88,7 +88,7 @@ impl Shard {
         ctx.ask(ShardRequest::Api(request), to, Requester::Api(token));
     }
 
-    /// A request of a shard, this one included.
+    /// Handles a request from any shard, including this one.
     pub(super) fn on_shard_request(
         &mut self,
         from: ShardAddr,
@@ -126,17 +126,18 @@ impl Shard {
         }
     }
 
-    /// A session of any shard wants in.
+    /// Handles the login of a session on any shard.
     fn log_in(&mut self, asked: (Caller, &Arc<ShardRequest>, &Login), jwt_level: Option<u8>) {
         let ctx = &mut self.ctx;
         self.delivery.deliver_small(ctx, &self.presence, &mut self.sessions);
         self.presence.on_login(ctx, &mut self.store, asked, jwt_level);
     }
 
-    /// Carries out a request of the API of this shard or another.
+    /// Executes an API request that was routed to this shard.
     fn serve(&mut self, asked: (Caller, &Arc<ShardRequest>), request: Request) {
         let ((caller, _), ctx) = (asked, &mut self.ctx);
-        // By which rules a list or a stream changes is heard in a moment: whoever asks does so again.
+        // List and stream updates depend on the entry format, which will be known shortly. The
+        // requester retries.
         if ctx.format == 0
             && matches!(
                 request,
@@ -178,7 +179,7 @@ impl Shard {
                 let slot = channel.slot(ctx.settings.slot_count);
                 self.read_for(caller, slot, Read::Find { channel, sought });
             }
-            // The shard that is asked by the API keeps it as a send.
+            // The shard that receives these from the API routes them as sends.
             Request::Send(_) | Request::TrySend { .. } => {
                 ctx.reply(caller, Reply::Failed(Failure::Busy));
             }
@@ -264,13 +265,14 @@ impl Shard {
         }
     }
 
-    /// Proposes commands of one caller; the last one's outcome is the answer.
+    /// Proposes a caller's commands. The outcome of the last one is the reply.
     fn propose_for(&mut self, caller: Caller, id: &str, commands: Vec<Command>) {
         let slot = self.ctx.slot_of(id);
         self.slots.propose_for(&mut self.ctx, caller, slot, commands);
     }
 
-    /// Proposes a command of one caller if there is something to change. `None`: nobody can say yet.
+    /// Proposes a command only if it would change state. Does nothing while that is unknown
+    /// (`None`).
     fn change_if(&mut self, caller: Caller, changes: Option<bool>, id: &str, command: Command) {
         match changes {
             None => {}
@@ -279,7 +281,7 @@ impl Shard {
         }
     }
 
-    /// Has the store answer a caller.
+    /// Serves a caller with a storage read.
     fn read_for(&mut self, caller: Caller, slot: SlotId, read: Read) {
         if reads_or_refuses(&mut self.ctx, caller, slot) {
             self.store.read(&mut self.ctx, slot, read, Purpose::Api(caller));
@@ -312,7 +314,8 @@ impl Shard {
         }
     }
 
-    /// What a loaded user says; `None`: the caller was answered, or asks again when it is loaded.
+    /// Runs a closure on a cached user. `None`: the request was rejected, or will be replayed once
+    /// the user is loaded.
     fn look_at_user<T>(
         &mut self,
         (caller, request): (Caller, &Arc<ShardRequest>),
@@ -331,7 +334,8 @@ fn is_atomic_update(request: &Request) -> bool {
     matches!(request, Request::SetFlag { .. } | Request::SwapClusterKeys(_))
 }
 
-/// Whether what is in memory is the newest there is (G7); else the caller is told.
+/// Returns whether this shard holds the lease, so that reads are up to date (G7). Otherwise rejects
+/// the request.
 fn reads_or_refuses(ctx: &mut Context, caller: Caller, slot: SlotId) -> bool {
     let leads = ctx.leads_now(slot);
     if !leads {
@@ -340,7 +344,7 @@ fn reads_or_refuses(ctx: &mut Context, caller: Caller, slot: SlotId) -> bool {
     leads
 }
 
-/// By slot: the shard that leads it, if that is known.
+/// The leader shard of each Raft group, if known.
 fn shards_of_slots(ctx: &Context) -> Vec<Option<ShardAddr>> {
     (0..ctx.settings.slot_count).map(|slot| ctx.routing.shard_of(SlotId(slot))).collect()
 }

@@ -1,4 +1,5 @@
-//! Who waits for something hears what became of it: a command, a request to another shard, a read.
+//! Routes the results of commands, shard requests and storage reads to the components waiting for
+//! them.
 
 use super::{
     Shard,
@@ -20,7 +21,7 @@ use crate::{
 };
 
 impl Shard {
-    /// Tells whoever waits for a command what became of it.
+    /// Reports a command's outcome to its waiter.
     pub(super) fn complete(&mut self, slot: SlotId, waiter: Waiter, outcome: Outcome) {
         let ctx = &mut self.ctx;
         match waiter {
@@ -28,7 +29,7 @@ impl Shard {
             Waiter::Send(task, epoch) => self.answer_send(slot, (&task, epoch), &outcome),
             Waiter::Api(caller) => self.slots.reply_to_change(ctx, caller, outcome.into_reply()),
             Waiter::Outbox { source, target, index } => {
-                // The source sends the row again if it was not taken.
+                // On failure, the source retransmits the row.
                 if !matches!(outcome, Outcome::Failed(_)) {
                     ctx.send_to_slot(source, Envelope::OutboxTaken { source, target, index });
                 }
@@ -53,8 +54,8 @@ impl Shard {
         self.send_gate.answer(&mut self.ctx, slot, send, outcome);
     }
 
-    /// A response has come. A late one finds nobody; but a session that was let in and is
-    /// gone must be forgotten by the leader of its user.
+    /// Handles a response. Late responses are dropped, but a successful login for a closed
+    /// connection must be withdrawn from its presence owner.
     pub(super) fn on_response(&mut self, id: u64, response: ShardResponse) {
         match self.ctx.take_response(id, response) {
             Ok(Some(finished)) => self.on_finished(finished),
@@ -68,7 +69,7 @@ impl Shard {
         }
     }
 
-    /// Goes on with what has waited for a response.
+    /// Resumes the work that waited for a response.
     pub(super) fn on_finished(&mut self, finished: FinishedRequest) {
         let FinishedRequest { id, requester, request, response } = finished;
         let ctx = &mut self.ctx;
@@ -130,12 +131,13 @@ impl Shard {
         }
     }
 
-    /// Goes on with what has waited for rows.
+    /// Resumes the work that waited for a storage read.
     pub(super) fn on_loaded(&mut self, loaded: Loaded) {
         let ctx = &mut self.ctx;
         let (purpose, rows) = match loaded {
             Loaded::Woken(mut waiting) => {
-                // Entries first: what comes later sees what they have changed, and does not overtake it.
+                // Apply entries first, so that later tasks see their changes and do not overtake
+                // them.
                 waiting.sort_by_key(|task| !matches!(task, Task::RowForApply { .. }));
                 ctx.local.extend(waiting);
                 return;

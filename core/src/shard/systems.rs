@@ -1,10 +1,10 @@
-//! System accounts: uids that pass the sender checks and that everybody may write to
-//! (docs/messages.md#system-accounts). Group 0 keeps them; every shard of every node has a copy,
-//! because any of them may have to judge a send.
+//! System accounts: uids that bypass sender checks and accept messages from any user
+//! (docs/messages.md#system-accounts). The metadata group stores the list. Every shard has a copy,
+//! because any of them may authorize a send.
 //!
-//! Each node's replica of group 0 tells the shards of its node when it applies a change; its leader
-//! tells those of all nodes, and a change is answered when they know (G7: the next send goes by the
-//! new list). Which list is newer is told by the index of the entry in group 0.
+//! On a change, each replica of the metadata group notifies the shards of its own node, and the
+//! leader notifies those of all nodes. The request completes once they have the new list, so that
+//! the next send uses it (G7). Lists are versioned by their log index in the metadata group.
 
 use super::{
     CLUSTER_SLOT,
@@ -23,41 +23,41 @@ use crate::{
     request::{Failure, Reply},
 };
 
-/// System accounts that a cluster may have: every shard keeps all of them in memory.
+/// The maximum number of system accounts. Every shard holds all of them in memory.
 const COUNT_MAX: usize = 10_000;
-/// A send waits so long for the datasource.
+/// How long a send waits for the datasource.
 const SOURCE_MS: u64 = 500;
-/// A datasource that has not answered is asked again after so long.
+/// The delay before a failed datasource request is retried.
 const SOURCE_AGAIN_MS: u64 = 15_000;
 
-/// The list as this shard knows it.
+/// This shard's copy of the system accounts.
 #[derive(Debug, Default)]
 pub(crate) struct Systems {
-    /// The entry of group 0 whose list this is; `None`: nobody has told.
+    /// The list's log index in the metadata group; `None` until a list is received.
     version: Option<u64>,
     uids: Set<Name>,
-    /// What a back end told this node alone, whatever the list says: whether a uid is one. Until the
-    /// list changes about it, or the node ends.
+    /// Node-local overrides set by a backend. Each lasts until the list changes for that uid or the
+    /// node exits.
     cached: Map<Name, bool>,
-    /// What this node's datasource says.
+    /// The accounts from this node's datasource.
     sourced: Sourced,
 }
 
-/// System accounts of the datasource. Only a send that would be refused has to know them: it waits a
-/// little for the answer.
+/// System accounts from the datasource. Only a send that would otherwise be rejected needs them,
+/// and it waits briefly for the response.
 #[derive(Debug, Default)]
 struct Sourced {
-    /// `None`: it has not answered yet.
+    /// `None` until the datasource has responded.
     uids: Option<Set<Name>>,
-    /// It is being asked for this shard; sends wait until then.
+    /// While a request is in flight: the time until which sends wait for it.
     asking: Option<u64>,
-    /// It isn't asked again before.
+    /// The earliest time of the next request.
     next_ms: u64,
-    /// It took too long last time: nothing waits for it any more.
+    /// Set once a request has timed out. Sends then no longer wait.
     is_slow: bool,
 }
 
-/// The list as group 0 has it here, sorted.
+/// The sorted list in the local replica of the metadata group.
 fn kept(slots: &Slots) -> Vec<Name> {
     let Some(state) = slots.get(CLUSTER_SLOT) else {
         return Vec::new();
@@ -66,7 +66,7 @@ fn kept(slots: &Slots) -> Vec<Name> {
     keys.filter_map(|(key, _)| key.strip_prefix(SYSTEM_UID_PREFIX).map(Name::from)).collect()
 }
 
-/// Adds or removes system accounts, if this shard leads group 0.
+/// Adds or removes system accounts, if this shard leads the metadata group.
 pub(crate) fn change(
     ctx: &mut Context,
     slots: &mut Slots,
@@ -85,8 +85,8 @@ pub(crate) fn change(
     slots.propose_for(ctx, caller, CLUSTER_SLOT, vec![Command::ChangeSystems { add, uids }]);
 }
 
-/// The list has changed, or this replica has just come to know it: all shards of this node are
-/// told, and by the leader those of all others.
+/// Sends a changed or newly loaded list to this node's shards or, on the leader, to the shards of
+/// all nodes.
 pub(crate) fn tell(
     ctx: &mut Context,
     (slots, delivery): (&Slots, &mut Delivery),
@@ -100,7 +100,7 @@ pub(crate) fn tell(
     tell_to(ctx, (slots, delivery), targets, completion);
 }
 
-/// A node has come up; what it was told meanwhile may be lost.
+/// Sends the list to a node that has reconnected and may have missed updates.
 pub(crate) fn tell_node(
     ctx: &mut Context,
     (slots, delivery): (&Slots, &mut Delivery),
@@ -145,7 +145,7 @@ impl Systems {
         uid == SYSTEM_UID || self.cached.get(uid).copied().unwrap_or_else(listed)
     }
 
-    /// System accounts may send as much as they like. Tells those who count, if anybody does.
+    /// Exempts system accounts from rate limits, if any are enabled.
     pub(crate) fn exempt(&self, ctx: &mut Context) {
         if ctx.limits.are_on() {
             let sourced = self.sourced.uids.iter().flatten();
@@ -155,7 +155,7 @@ impl Systems {
         }
     }
 
-    /// A back end says who is a system account for this shard, without a change of the list.
+    /// Sets local overrides for a backend, without changing the replicated list.
     pub(crate) fn cache(&mut self, add: bool, uids: Vec<Name>) -> Reply {
         if self.cached.len() + uids.len() > COUNT_MAX {
             return Reply::Failed(Failure::TooLarge);
@@ -164,7 +164,7 @@ impl Systems {
         Reply::Done
     }
 
-    /// Somebody tells the list. The newest one stands.
+    /// Installs a received list, unless it is older than the current one.
     pub(crate) fn on_list(&mut self, version: u64, uids: Vec<Name>) {
         if self.version.is_none_or(|known| known <= version) {
             self.version = Some(version);
@@ -175,8 +175,8 @@ impl Systems {
         }
     }
 
-    /// Whether what is to be refused waits for the datasource, which is asked if need be
-    /// (docs/http-api.md#datasource).
+    /// Whether a send that would be rejected must wait for the datasource. Starts a request if
+    /// needed (docs/http-api.md#datasource).
     pub(crate) fn waits_for_source(&mut self, ctx: &mut Context, sender: &str) -> bool {
         let now = ctx.now.mono_ms;
         if !ctx.settings.has_datasource || self.is_system(sender) {
@@ -196,7 +196,7 @@ impl Systems {
         }
     }
 
-    /// The datasource has answered, or not.
+    /// Handles the datasource's response; `None` if the request failed.
     pub(crate) fn on_sourced(&mut self, now_ms: u64, uids: Option<&[Name]>) {
         let sourced = &mut self.sourced;
         let asking = sourced.asking.take();

@@ -1,5 +1,5 @@
-//! What one part of a shard wants another to do. Tasks are done in order, before the next event; those that need a
-//! row wait for it in the store.
+//! Tasks: work that one component of a shard requests from another. They run in order, before the
+//! next event. A task that needs an uncached row waits in the cache.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::{
     row::Device,
 };
 
-/// What a shard tells itself.
+/// A unit of work that a shard queues for itself.
 #[derive(Debug)]
 pub(crate) enum Task {
     Envelope(Envelope),
@@ -27,7 +27,7 @@ pub(crate) enum Task {
     OpenForVisitor(ChannelId),
     /// A message whose base channel is loaded, or led here.
     FanOut(Box<FanOut>),
-    /// A message of an entry that is applied.
+    /// Deliver a message from an applied entry.
     Deliver {
         message: SharedMessage,
         recipients: Option<Plan>,
@@ -35,84 +35,85 @@ pub(crate) enum Task {
         slot: SlotId,
         index: u64,
     },
-    /// A message that is not stored.
+    /// Deliver a message that is not stored.
     DeliverUnstored {
         slot: SlotId,
         message: SharedMessage,
         recipients: Option<Vec<Name>>,
         except: Except,
     },
-    /// A command of this base channel is delivered.
+    /// A command message of this base channel has been delivered.
     CommandDelivered {
         base: ChannelId,
         seq: u64,
     },
-    /// A row that an entry waits for has come.
+    /// A row needed by the entry being applied has been loaded.
     RowForApply {
         slot: SlotId,
     },
-    /// A user has come whom a row of another slot's outbox changes.
+    /// A user needed by an incoming outbox row has been loaded.
     RowForOutbox {
         source: SlotId,
         target: SlotId,
         index: u64,
     },
-    /// A slot may have more to apply.
+    /// A Raft group may have more entries to apply.
     Apply {
         slot: SlotId,
     },
-    /// Sessions must know what an entry has changed before its callers are answered.
+    /// Send an entry's updates to sessions before its callers are answered.
     TellSessions {
         slot: SlotId,
         index: u64,
         news: News,
     },
-    /// They do.
+    /// All sessions have received an entry's updates.
     SessionsKnow {
         slot: SlotId,
         index: u64,
     },
-    /// A command is carried out, or will not be.
+    /// Report a command's outcome to its waiter.
     Complete {
         slot: SlotId,
         waiter: Waiter,
         outcome: Outcome,
     },
-    /// Whoever asked is answered, after what was wanted of other parts before.
+    /// Respond to a request after the tasks queued before this one.
     Respond {
         caller: Caller,
         response: ShardResponse,
     },
-    /// Another shard must take this.
+    /// Send a delivery batch to a shard.
     Parcel {
         to: ShardAddr,
         content: Content,
     },
-    /// Pushes go by at these connections of a shard, and at the users of these slots.
+    /// These connections of a shard, and its sessions of users in these Raft groups, have missed
+    /// pushes.
     Miss {
         at: ShardAddr,
         conns: Vec<ConnId>,
         slots: Vec<SlotId>,
     },
-    /// The sessions of a slot's users are known: what is held for them is delivered.
+    /// A Raft group's presence is complete, so its held deliveries can resume.
     UsersKnown {
         slot: SlotId,
     },
-    /// A user's main device has not acknowledged these.
+    /// A user's master device has not acknowledged these messages.
     Unacknowledged {
         uid: Name,
         messages: Vec<SharedMessage>,
-        /// The connection, if it is over; else it is silent, and they are too many.
+        /// The connection, if it has closed. `None`: it is silent and its queue has overflowed.
         lost: Option<ConnId>,
     },
     /// A session began or ended.
     Status(Box<StatusChange>),
-    /// An entry has made events for the receiver of webhooks.
+    /// An entry has created webhook events.
     NewNotices {
         slot: SlotId,
         notices: Vec<StoredNotice>,
     },
-    /// There was nothing to tell the receiver.
+    /// A webhook event has completed with nothing to send.
     Dispatched {
         slot: SlotId,
         incarnation: u64,
@@ -120,16 +121,16 @@ pub(crate) enum Task {
     },
 }
 
-/// What sessions must know of an entry.
+/// The changes in an entry that affect live sessions.
 #[derive(Debug, Default)]
 pub(crate) struct News {
-    /// Users' own channels whose flags have changed.
+    /// Personal channels whose flags have changed.
     pub(crate) flags_of: Vec<ChannelId>,
-    /// Users' devices that have positions of their own in commands from now on.
+    /// Devices that have gained their own command cursors.
     pub(crate) devices: Vec<(Name, Name)>,
-    /// How often the list of system accounts has changed.
+    /// The number of changes to the system accounts.
     pub(crate) systems_changes: usize,
-    /// Users' devices whose sessions end, and whether others have taken their place.
+    /// Devices whose sessions must close, and whether another device has replaced each.
     pub(crate) ended: Vec<(Name, u8, bool)>,
 }
 
@@ -138,8 +139,8 @@ impl News {
         self.flags_of.len() + self.devices.len() + self.systems_changes + self.ended.len()
     }
 
-    /// Whoever is there on a device whose token goes must leave, also if this was done before: the leader that
-    /// did it may not have told the sessions.
+    /// Kicks a device whose token is revoked or replaced. This also applies to a duplicate command,
+    /// because the leader that first applied it may not have notified the sessions.
     pub(crate) fn note_token(&mut self, command: &Command) {
         if let Command::SetToken { uid, device_flag, device_level, only_existing, .. } = command
             && (*only_existing || *device_level == Device::MASTER)
@@ -149,7 +150,7 @@ impl News {
     }
 }
 
-/// A message for the members of a channel that is not in memory, or of a command's base channel.
+/// A message for the members of an uncached channel, or of a command message's base channel.
 #[derive(Debug)]
 pub(crate) struct FanOut {
     pub(crate) message: SharedMessage,
@@ -158,18 +159,18 @@ pub(crate) struct FanOut {
     pub(crate) completion: Completion,
 }
 
-/// Who is told when nothing is left to do.
+/// The party to notify when a delivery completes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Completion {
-    /// Nobody.
+    /// No notification is needed.
     None,
-    /// The followers of a slot of this shard: they need not deliver this entry any more.
+    /// The followers of a Raft group on this shard, which then need not redeliver the entry.
     Entry(SlotId, u64),
-    /// The callers of an entry, who are answered when sessions know of it.
+    /// The callers of an entry, which are answered once sessions have its updates.
     Callers(SlotId, u64),
-    /// The shard that has sent this parcel.
+    /// The shard that sent this delivery batch.
     Parcel(Receipt),
-    /// Deliveries that went by at sessions which another shard has to end.
+    /// Deliveries waiting for another shard to close the sessions that missed them.
     Ended(u64),
     /// A channel's window, and after it the completion with which the message's delivery began.
     Message(u64),

@@ -1,4 +1,4 @@
-//! What parts want of each other, and what comes in parcels: each goes to the part that does it.
+//! Dispatches local tasks and incoming delivery batches to the components that handle them.
 
 use super::{
     Shard,
@@ -16,8 +16,7 @@ use crate::{
 };
 
 impl Shard {
-    /// Does what parts want of each other, in the order of calls: what a task causes comes before what waited
-    /// behind it.
+    /// Runs queued tasks depth-first: those that a task creates run before those queued behind it.
     pub(super) fn do_tasks(&mut self) {
         loop {
             while let Some((origin, outcome)) = self.ctx.acks.pop_front() {
@@ -45,7 +44,7 @@ impl Shard {
                 self.delivery.completions.release(ctx, completion);
             }
             Task::Deliver { message, recipients, except, slot, index } => {
-                // Without peers nobody counts.
+                // Without peers, there are no followers to report delivery to.
                 let has_peers = ctx.routing.has_peers();
                 let completion =
                     if has_peers { Completion::Entry(slot, index) } else { Completion::None };
@@ -117,8 +116,8 @@ impl Shard {
         }
     }
 
-    /// The flags of a user's own channel have changed: its sessions must know, the next SEND goes by the
-    /// new ones (G7).
+    /// Sends a personal channel's changed flags to the user's sessions, so that they apply to the
+    /// next SEND (G7).
     fn tell_flags(&mut self, channel: &ChannelId, completion: Completion) {
         let ctx = &mut self.ctx;
         let personal = self.store.loaded_channel(channel);
@@ -129,7 +128,7 @@ impl Shard {
         }
     }
 
-    /// Does what a parcel of another shard is for.
+    /// Processes the content of an incoming delivery batch.
     pub(super) fn open_parcel(&mut self, content: Content, completion: Completion) {
         let ctx = &mut self.ctx;
         match content {
@@ -153,7 +152,7 @@ impl Shard {
                     ctx.respond(Caller { from: receipt.from, id }, response);
                 }
             }
-            // `take_parcel` resolves these; outside a numbered stream they have no meaning.
+            // `accept_batch` resolves these; outside a numbered stream they have no meaning.
             Content::Members(_)
             | Content::ForgetMembers { .. }
             | Content::DeliverCached { .. }

@@ -1,4 +1,4 @@
-//! A part of a shard alone: what it is handed, and rows as the test has them.
+//! Fixtures for testing one shard component in isolation.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::{
     settings::Settings,
 };
 
-/// A shard that leads every slot.
+/// The context of a shard that leads every Raft group.
 pub(crate) fn context(settings: Settings) -> Context {
     let (node, slot_count) = (settings.node, settings.slot_count);
     let mut ctx = Context::new(ShardId(0), Arc::new(settings), [7; 32]);
@@ -24,7 +24,7 @@ pub(crate) fn context(settings: Settings) -> Context {
     ctx
 }
 
-/// Puts a channel into memory.
+/// Loads a channel into the cache.
 pub(crate) fn load_channel(
     ctx: &mut Context,
     store: &mut Store,

@@ -1,4 +1,4 @@
-//! What is appended to a stream, and what became of it.
+//! Stream events and the results of appending them.
 
 use std::borrow::Cow;
 
@@ -8,27 +8,27 @@ use rkyv::{Archive, Deserialize, Serialize};
 use super::{LaneStatus, StreamKey};
 use crate::{entry::AsText, id::Name};
 
-/// What an event does to its lane.
+/// An event's effect on its substream.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum EventAction {
-    /// A delta: the text goes on. Empty: the lane is opened, no more.
+    /// A text delta. An empty one only opens the substream.
     Append(#[rkyv(with = AsText)] Name),
-    /// A delta of another kind: the event's payload is the live content.
+    /// A non-text delta, whose payload replaces the live content.
     Replace,
     /// The event's payload is the stored snapshot.
     Snapshot,
-    /// The lane ends.
+    /// Terminates the substream.
     End {
         status: LaneStatus,
-        /// The snapshot, if the lane itself has made none.
+        /// Used if the substream has no snapshot of its own.
         snapshot: Option<Bytes>,
-        /// The caller's number.
+        /// Supplied by the caller.
         end_reason: u8,
-        /// The caller's text.
+        /// Supplied by the caller.
         #[rkyv(with = AsText)]
         error: Name,
     },
-    /// Only what is known of the last event changes.
+    /// Updates only the last event's metadata.
     Note,
 }
 
@@ -39,20 +39,19 @@ impl EventAction {
     }
 }
 
-/// An event as a back end sends it, read and checked by the API.
+/// An event from a backend, parsed and validated by the API.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct StreamEvent {
-    /// Which stream.
     pub stream: StreamKey,
-    /// The channel id as the caller gave it, which clients are shown.
+    /// The channel ID as the caller gave it, which clients see.
     #[rkyv(with = AsText)]
     pub shown: Name,
-    /// The sender; empty: that of the stream.
+    /// Empty defaults to the stream's sender.
     #[rkyv(with = AsText)]
     pub from: Name,
-    /// The message's id; 0: that of the stream.
+    /// 0 defaults to the stream's message ID.
     pub message_id: i64,
-    /// Unique in its lane. One that was there already changes nothing.
+    /// Unique within the substream. Duplicates are ignored.
     #[rkyv(with = AsText)]
     pub event_id: Name,
     /// The type as sent.
@@ -63,17 +62,17 @@ pub struct StreamEvent {
     /// As sent; `private` and `restricted` are hidden from eventsync.
     #[rkyv(with = AsText)]
     pub visibility: Name,
-    /// Unix ms as sent; 0: none was.
+    /// Unix ms as sent; 0 if absent.
     pub occurred_ms: i64,
     /// JSON; empty: none.
     pub payload: Bytes,
     pub action: EventAction,
-    /// The caller holds the claim of the client number for this channel.
+    /// The caller has claimed the `client_msg_no` for this channel.
     pub claimed: bool,
 }
 
 impl StreamEvent {
-    /// About how many bytes it takes in an entry.
+    /// The approximate encoded size in bytes.
     pub fn size(&self) -> usize {
         let texts = [
             &self.stream.channel.id,
@@ -96,14 +95,14 @@ impl StreamEvent {
     }
 }
 
-/// An event as entries of format 3 have it.
+/// A stream event in entry format 3.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct StreamAppend {
     pub event: StreamEvent,
-    /// What a snapshot says in plain text: later deltas go on after it.
+    /// A snapshot's plain text, to which later deltas are appended.
     #[rkyv(with = rkyv::with::Map<AsText>)]
     pub text: Option<Name>,
-    /// Names the request, by which one that the cluster repeats is known; 0: nothing repeats it.
+    /// Identifies the request, to deduplicate internal retries; 0 if it is never retried.
     pub request: u64,
 }
 
@@ -115,7 +114,7 @@ impl StreamAppend {
         Self { event, text, request }
     }
 
-    /// About how many bytes it takes in an entry.
+    /// The approximate encoded size in bytes.
     pub fn size(&self) -> usize {
         self.event.size() + self.text.as_ref().map_or(0, |text| text.len())
     }
@@ -135,34 +134,33 @@ fn text_of(payload: &[u8]) -> Option<Name> {
     (words.kind == "text").then(|| (&*words.text).into())
 }
 
-/// Where an event has its place.
+/// The result of appending an event.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct EventPlace {
-    /// The lane's last stored seq.
+    /// The substream's last stored seq.
     pub seq: u64,
-    /// The lane's status as the API names it; empty for what is stored and no end.
+    /// The substream's status as the API names it; empty for stored, non-terminal events.
     #[rkyv(with = AsText)]
     pub status: Name,
     #[rkyv(with = AsText)]
     pub from: Name,
 }
 
-/// Why an event is refused. Nothing has changed.
+/// The reason that an event was rejected. The state is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Archive, Serialize, Deserialize)]
 pub enum StreamRefusal {
-    /// The lane has ended.
+    /// The substream has ended.
     #[error("stream closed")]
     Closed,
-    /// The client number is another channel's.
+    /// Another channel owns the `client_msg_no`.
     #[error("message event channel mismatch")]
     Mismatch,
-    /// Its text or content would be over the bound.
+    /// The text or content would exceed its size limit.
     #[error("stream is too large")]
     TooLarge,
-    /// One lane more than a stream may have.
     #[error("stream has too many event keys")]
     TooManyLanes,
-    /// Nobody has asked yet whose the client number is: claim it, and come again.
+    /// The caller must claim the `client_msg_no` and retry.
     #[error("stream is not claimed")]
     Unclaimed,
 }

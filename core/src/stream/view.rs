@@ -1,24 +1,22 @@
-//! Streams as readers get them.
+//! Read views of streams.
 
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::{Head, Lane, Source, StreamPart};
 
-/// A stream as readers get it.
+/// A complete stream, assembled from its rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct StreamView {
-    /// The stream as a whole.
     pub head: Head,
-    /// Its lanes, by key.
+    /// Sorted by key.
     pub lanes: Vec<LaneView>,
 }
 
-/// A lane as readers get it.
+/// A substream with its text and contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LaneView {
     pub key: String,
-    /// What is known of it.
     pub lane: Lane,
     pub text: String,
     /// Its live content; empty: none.
@@ -27,7 +25,7 @@ pub struct LaneView {
     pub stored: Bytes,
 }
 
-/// What a lane has made.
+/// A substream's accumulated output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Snapshot<'a> {
     Text(&'a str),
@@ -35,7 +33,7 @@ pub enum Snapshot<'a> {
 }
 
 impl LaneView {
-    /// The snapshot as it is stored; that of an open lane is behind its deltas.
+    /// The stored snapshot, which lags behind the deltas of an open substream.
     pub fn stored_snapshot(&self) -> Option<Snapshot<'_>> {
         match self.lane.snapshot {
             Source::None => None,
@@ -45,7 +43,7 @@ impl LaneView {
         }
     }
 
-    /// The newest there is: deltas count while the lane is open.
+    /// The latest snapshot, including deltas while the substream is open.
     pub fn snapshot(&self) -> Option<Snapshot<'_>> {
         if self.lane.status.is_end() {
             return self.stored_snapshot();
@@ -60,7 +58,7 @@ impl LaneView {
 }
 
 impl StreamView {
-    /// Puts a stream together of its rows; those of a text in order.
+    /// Assembles a stream from its rows. Text parts must be in order.
     pub fn of(parts: impl IntoIterator<Item = StreamPart>) -> Self {
         let mut view = Self::default();
         for part in parts {
@@ -91,7 +89,7 @@ impl StreamView {
         &mut self.lanes[place]
     }
 
-    /// About how many bytes it takes.
+    /// The approximate size in bytes.
     pub fn size(&self) -> usize {
         let of_lane = |lane: &LaneView| 256 + lane.text.len() + lane.live.len() + lane.stored.len();
         128 + self.lanes.iter().map(of_lane).sum::<usize>()

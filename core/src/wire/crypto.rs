@@ -1,10 +1,11 @@
-//! Key agreement, payload encryption and message keys of binary connections (docs/protocol.md#encryption).
+//! Key exchange, payload encryption and message keys for binary connections
+//! (docs/protocol.md#encryption).
 //!
-//! The scheme is v2's: X25519, then AES-128-CBC with one IV for the whole connection and an MD5
-//! over ciphertext as key of a message. It is what the SDKs speak, not what one would design.
+//! The scheme is v2's: X25519, then AES-128-CBC with one IV per connection, and an MD5 of the
+//! ciphertext as the message key. It is a weak design, kept for SDK compatibility.
 //!
-//! Everything here works in pieces of 48 bytes: three cipher blocks, 64 base64 characters, one
-//! MD5 block. So nothing needs memory besides its output.
+//! Data is processed in 48-byte chunks (three cipher blocks, 64 base64 characters, one MD5 block),
+//! so only the output needs a buffer.
 
 mod agreement;
 mod batch;
@@ -32,7 +33,7 @@ pub const MESSAGE_KEY_SIZE: usize = 32;
 /// Size of a salt, in characters; it serves as the IV.
 pub const SALT_SIZE: usize = 16;
 
-/// One turn of cipher, base64 and MD5.
+/// The chunk size shared by the cipher, base64 and MD5.
 const PIECE: usize = 48;
 const BLOCK: usize = 16;
 
@@ -42,20 +43,19 @@ pub const fn sealed_size(plain: usize) -> usize {
     ((plain / BLOCK + 1) * BLOCK).div_ceil(3) * 4
 }
 
-/// The most plaintext whose wire form takes no more than `sealed` bytes.
+/// The largest plaintext whose wire form fits in `sealed` bytes.
 #[must_use]
 pub(crate) const fn plain_size_max(sealed: usize) -> usize {
     (sealed / 4 * 3 / BLOCK * BLOCK).saturating_sub(1)
 }
 
-/// Why a payload cannot be opened. Answered with
-/// [`PayloadDecodeError`](crate::code::Code::PayloadDecodeError).
+/// A decryption error, reported as [`PayloadDecodeError`](crate::code::Code::PayloadDecodeError).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CipherError {
     /// Not standard padded base64.
     #[error("ciphertext is not base64")]
     Encoding,
-    /// Empty, or no whole number of blocks.
+    /// Empty, or not a whole number of blocks.
     #[error("ciphertext is not made of whole blocks")]
     Size,
     /// The last block does not end in PKCS #7 padding.
@@ -63,8 +63,8 @@ pub enum CipherError {
     Padding,
 }
 
-/// What both sides of a connection encrypt with: 32 bytes. The key schedule (704 bytes with the
-/// portable fallback) is made anew for each use, which costs some tens of nanoseconds.
+/// A connection's key and IV, 32 bytes in total. The key schedule (704 bytes with the portable
+/// fallback) is recomputed for each use, which takes tens of nanoseconds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Cipher {
     key: [u8; 16],
@@ -78,7 +78,7 @@ impl fmt::Debug for Cipher {
 }
 
 impl Cipher {
-    /// A cipher from key and IV as they are, for tests and for sessions that move.
+    /// Builds a cipher from a raw key and IV, for tests and migrating sessions.
     #[must_use]
     pub const fn from_parts(key: [u8; 16], iv: [u8; 16]) -> Self {
         Self { key, iv }
@@ -110,7 +110,7 @@ impl Cipher {
 
     fn open_tail(&self, wire: &[u8], start: usize, out: &mut Vec<u8>) -> Result<(), CipherError> {
         if STANDARD.decode_append(wire, out).is_err() {
-            // Line breaks and stray bits behind the last byte are skipped, as v2 does.
+            // Like v2, tolerate line breaks and trailing bits.
             out.truncate(start);
             out.extend(decode_base64(wire).map_err(|_| CipherError::Encoding)?);
         }
@@ -121,7 +121,7 @@ impl Cipher {
         }
         let schedule = Aes128Dec::new(&self.key.into());
         let mut chain = cbc::Decryptor::inner_iv_init(&schedule, &self.iv.into());
-        // All at once: unlike encryption it does not wait for the last block.
+        // Unlike CBC encryption, decryption can process blocks in parallel.
         chain.decrypt_blocks_inout_mut(blocks);
         let last = out.last_chunk::<BLOCK>().copied().unwrap_or_default();
         let pad = last.last().copied().unwrap_or_default();
@@ -148,7 +148,7 @@ impl Cipher {
         with_signed_send(send, |parts| self.message_key(parts))
     }
 
-    /// Whether `send` carries the key that this connection would give it.
+    /// Whether `send` carries the correct message key.
     #[must_use]
     pub fn verify_send(&self, send: &Send<'_>) -> bool {
         send.msg_key.len() == MESSAGE_KEY_SIZE && send.msg_key.as_bytes() == self.send_key(send)
@@ -162,7 +162,7 @@ impl Cipher {
     }
 }
 
-/// A [`Cipher`] with its key expanded: for a run of uses, not to be kept.
+/// A short-lived [`Cipher`] with an expanded key.
 pub struct Sealer {
     schedule: Aes128Enc,
     iv: [u8; 16],
@@ -199,7 +199,7 @@ impl Sealer {
     }
 }
 
-/// Hands over what the key of a RECV covers before its payload.
+/// Calls `read` with the fields that a RECV's message key covers before the payload.
 fn with_signed<T>(head: &RecvHead<'_>, read: impl FnOnce([&[u8]; 7]) -> T) -> T {
     let (mut id, mut seq) = (itoa::Buffer::new(), itoa::Buffer::new());
     let (mut time, mut kind) = (itoa::Buffer::new(), itoa::Buffer::new());
@@ -214,7 +214,7 @@ fn with_signed<T>(head: &RecvHead<'_>, read: impl FnOnce([&[u8]; 7]) -> T) -> T 
     ])
 }
 
-/// Hands over what the key of a SEND covers.
+/// Calls `read` with the fields that a SEND's message key covers.
 fn with_signed_send<T>(send: &Send<'_>, read: impl FnOnce([&[u8]; 5]) -> T) -> T {
     let (mut seq, mut kind) = (itoa::Buffer::new(), itoa::Buffer::new());
     read([
@@ -226,7 +226,7 @@ fn with_signed_send<T>(send: &Send<'_>, read: impl FnOnce([&[u8]; 5]) -> T) -> T
     ])
 }
 
-/// A digest as a packet carries it: lower-case hexadecimal digits.
+/// Formats a digest as lower-case hexadecimal.
 fn key_text(digest: [u8; 16]) -> [u8; MESSAGE_KEY_SIZE] {
     let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'a' - 10 };
     let mut text = [0; MESSAGE_KEY_SIZE];
@@ -236,7 +236,7 @@ fn key_text(digest: [u8; 16]) -> [u8; MESSAGE_KEY_SIZE] {
     text
 }
 
-/// Where base64 text goes.
+/// A destination for base64 output.
 trait Text {
     fn put(&mut self, text: &[u8]);
 }
@@ -253,7 +253,7 @@ impl Text for Md5 {
     }
 }
 
-/// Encrypts a stream of bytes piece by piece into base64 text.
+/// Encrypts and base64-encodes a byte stream chunk by chunk.
 struct Pieces<'a, T> {
     chain: cbc::Encryptor<&'a Aes128Enc>,
     piece: [u8; PIECE],
@@ -288,7 +288,7 @@ impl<'a, T: Text> Pieces<'a, T> {
         }
     }
 
-    /// Pads, and puts out what is left.
+    /// Pads and flushes the remaining bytes.
     #[expect(clippy::cast_possible_truncation, reason = "the padding is 1 to 16")]
     fn finish(mut self) {
         let size = (self.filled / BLOCK + 1) * BLOCK;

@@ -2,32 +2,31 @@
 
 use super::jsonrpc::encode::{number, put, string};
 
-/// What clients are told of an event of a stream.
+/// A stream event as sent to clients.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EventData<'a> {
-    /// The client number of the message.
     pub(crate) client_msg_no: &'a str,
-    /// The channel as the author named it.
+    /// The channel ID as the sender specified it.
     pub(crate) channel_id: &'a str,
     pub(crate) channel_type: u8,
     pub(crate) from_uid: &'a str,
-    /// The message's id; a JSON number, though above 2^53 (docs/protocol.md#event). 0: not known.
+    /// A JSON number, although it exceeds 2^53 (docs/protocol.md#event); 0 if unknown.
     pub(crate) message_id: i64,
-    /// Whether the id stands there as a string, too.
+    /// Also writes the ID as a string.
     pub(crate) has_id_string: bool,
-    /// The lane.
+    /// The substream.
     pub(crate) event_key: &'a str,
-    /// The lane's last stored seq.
+    /// The substream's last stored seq.
     pub(crate) msg_event_seq: u64,
-    /// The lane's status.
+    /// The substream's status.
     pub(crate) stream_status: &'a str,
-    /// Left out when empty.
+    /// Omitted if empty.
     pub(crate) visibility: &'a str,
-    /// The event's own JSON; left out when empty.
+    /// The event's JSON; omitted if empty.
     pub(crate) payload: &'a [u8],
 }
 
-/// The bytes of an event's data.
+/// Encodes an event's data as JSON.
 pub(crate) fn encode_event_data(data: &EventData<'_>) -> Vec<u8> {
     let size = 224
         + data.client_msg_no.len()
@@ -74,7 +73,7 @@ pub(crate) fn encode_event_data(data: &EventData<'_>) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// The data of `event_delta` in the vectors of packets.
+    /// Uses `event_delta` from the packet test vectors.
     #[test]
     fn data_is_written_as_recorded() {
         let mut data = EventData {

@@ -1,4 +1,4 @@
-//! What clients and servers say to each other, without a socket: bytes in, frames out.
+//! Sans-I/O codecs for the client protocol.
 //!
 //! ```text
 //!  socket bytes ─► inbound ─┬─ proxy      (PROXY header, TCP)
@@ -8,8 +8,7 @@
 //!  packets ─► frame / jsonrpc ─► outbound (one WebSocket message each, or bare on TCP)
 //! ```
 //!
-//! Nothing here knows sessions or channels: what a frame means is decided elsewhere. The law is
-//! docs/protocol.md.
+//! Session and channel logic lives in the shard. The specification is docs/protocol.md.
 
 pub mod crypto;
 pub(crate) mod event;

@@ -1,12 +1,13 @@
-//! How a packet leaves: bare on TCP, as exactly one message on WebSocket (docs/protocol.md#websocket).
+//! Outbound framing: bare packets on TCP, one message per packet on WebSocket
+//! (docs/protocol.md#websocket).
 
 use super::inbound::Transport;
 use super::websocket::{MessageStart, Opcode, message_end, message_start};
 
-/// The wrapping of one connection's packets.
+/// The framing of a connection's packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
-    /// Nothing around it: TCP.
+    /// No framing: TCP.
     Bare,
     /// A binary WebSocket message: binary frames.
     Binary,
@@ -14,13 +15,13 @@ pub enum Framing {
     Text,
 }
 
-/// Where a packet that is being written begins.
+/// The start of a packet being written.
 #[derive(Debug)]
 #[must_use = "a packet has no header before Framing::end"]
 pub struct PacketStart(Option<MessageStart>);
 
 impl Framing {
-    /// The wrapping for a transport and protocol.
+    /// The framing for a transport and protocol.
     #[must_use]
     pub const fn of(transport: Transport, json: bool) -> Self {
         match (transport, json) {
@@ -45,10 +46,10 @@ impl Framing {
         message_end(out, start, opcode);
     }
 
-    /// Appends one packet that `packet` writes.
+    /// Appends and frames the packet that `packet` writes.
     ///
     /// # Errors
-    /// Those of `packet`; `out` is then as before.
+    /// Returns `packet`'s error and leaves `out` unchanged.
     pub fn write<E>(
         self,
         out: &mut Vec<u8>,

@@ -9,12 +9,12 @@ const V2_SIZE_MAX: usize = 2_048;
 const V1_START: &[u8] = b"PROXY ";
 const V2_START: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 
-/// What stands at the front of a connection.
+/// The result of parsing a connection's first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proxy {
     /// Not a PROXY header; the bytes belong to the client.
     Absent,
-    /// The bytes may become one.
+    /// More bytes are needed.
     Need,
     /// A header of `size` bytes.
     Header {
@@ -25,7 +25,7 @@ pub enum Proxy {
     },
 }
 
-/// The bytes begin like a PROXY header but are none. Close the connection.
+/// A malformed PROXY header. Close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed PROXY header")]
 pub struct ProxyError;
@@ -44,7 +44,7 @@ pub fn parse(buf: &[u8]) -> Result<Proxy, ProxyError> {
     Ok(Proxy::Absent)
 }
 
-/// Whether `buf` begins with `start`, as far as both go; an empty one does not.
+/// Whether `buf` is non-empty and matches `start` over their common length.
 fn starts_alike(buf: &[u8], start: &[u8]) -> bool {
     !buf.is_empty() && buf.iter().zip(start).all(|(a, b)| a == b)
 }

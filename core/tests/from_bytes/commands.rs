@@ -1,4 +1,4 @@
-//! Commands of every kind, from bytes.
+//! Generates commands from fuzzer input.
 
 use jindou_core::{
     channel_info::Flag,
@@ -14,10 +14,9 @@ use crate::{
     values::{device_change, event, import, info, list, list_change, some},
 };
 
-/// How many kinds [`command`] knows.
+/// The number of variants that [`command`] generates.
 const KINDS: u8 = 30;
 
-/// A command.
 pub(crate) fn command(input: &mut Input<'_>) -> Command {
     match input.byte() % KINDS {
         0 => Command::Message(message(input)),
@@ -116,7 +115,6 @@ pub(crate) fn command(input: &mut Input<'_>) -> Command {
     }
 }
 
-/// A change of a conversation.
 pub(crate) fn change(input: &mut Input<'_>) -> ConversationChange {
     let (uid, channel, seq) = (input.name(), input.channel(), input.number());
     let action = match input.byte() % 11 {

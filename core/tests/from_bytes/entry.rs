@@ -1,5 +1,4 @@
-//! Raft entries and outbox rows from a disk or a peer: any bytes, and ours with some of them
-//! changed.
+//! Fuzzes the decoding of Raft entries and outbox rows with arbitrary bytes and mutated encodings.
 
 use jindou_core::entry::{DedupeWindow, Entry, EntryHead, decode_changes, encode_changes};
 
@@ -8,7 +7,7 @@ use crate::{
     input::Input,
 };
 
-/// One case.
+/// Runs one fuzz case.
 pub(crate) fn play(data: &[u8]) {
     let Some((&choice, rest)) = data.split_first() else {
         return;
@@ -37,7 +36,7 @@ pub(crate) fn play(data: &[u8]) {
     while !input.is_empty() && !bytes.is_empty() {
         let place = usize::try_from(input.number()).unwrap_or(0) % bytes.len();
         match input.byte() {
-            // Cut short.
+            // Truncate.
             0 => bytes.truncate(place),
             value => {
                 let place = bytes.len() - 1 - place;
@@ -48,7 +47,7 @@ pub(crate) fn play(data: &[u8]) {
     check(&bytes);
 }
 
-/// Whatever the bytes: an error, or what is written and read again as it was.
+/// Any input must either fail to decode or round-trip.
 fn check(bytes: &[u8]) {
     let entry = Entry::decode(bytes).ok();
     if let Some(entry) = &entry {
@@ -61,7 +60,7 @@ fn check(bytes: &[u8]) {
         let again = encode_changes(changes).expect("what was read can be written");
         assert_eq!(&decode_changes(&again).expect("ours"), changes);
     }
-    // The same bytes at another alignment read alike.
+    // Decoding must not depend on alignment.
     let shifted = [&[0], bytes].concat();
     let shifted = shifted.get(1..).expect("one more");
     assert_eq!(Entry::decode(shifted).ok(), entry);

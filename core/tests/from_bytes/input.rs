@@ -1,8 +1,8 @@
-//! The bytes of the fuzzer, read as choices. At the end every choice is zero.
+//! Reads fuzzer input as a sequence of choices. Exhausted input yields zeros.
 
 use jindou_core::id::{ChannelId, Name};
 
-/// Ids that meet each other: users, groups, ids with a rule of their own.
+/// A small pool of IDs, so that operations interact: users, group channels and special IDs.
 const NAMES: [&str; 16] = [
     "ann",
     "bob",
@@ -22,7 +22,7 @@ const NAMES: [&str; 16] = [
     "",
 ];
 
-/// What is left of the input.
+/// The remaining input.
 pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Input<'a> {
@@ -42,7 +42,7 @@ impl<'a> Input<'a> {
         self.byte() & 1 == 1
     }
 
-    /// Mostly a small number, sometimes any.
+    /// Usually small, occasionally arbitrary.
     pub(crate) fn number(&mut self) -> u64 {
         match self.byte() {
             0xff => u64::from_le_bytes(std::array::from_fn(|_| self.byte())),
@@ -58,7 +58,7 @@ impl<'a> Input<'a> {
         bytes
     }
 
-    /// Mostly an id of the table, sometimes any text.
+    /// Usually an ID from the pool, occasionally an arbitrary string.
     pub(crate) fn name(&mut self) -> Name {
         let choice = self.byte();
         if choice >= 0xf0 {
@@ -67,7 +67,7 @@ impl<'a> Input<'a> {
         NAMES.get(usize::from(choice) % NAMES.len()).copied().unwrap_or_default().into()
     }
 
-    /// A few of them.
+    /// Up to three names.
     pub(crate) fn names(&mut self) -> Vec<Name> {
         let count = self.byte() % 4;
         (0..count).map(|_| self.name()).collect()

@@ -1,5 +1,5 @@
-//! What two of the fuzzers play (fuzz/README.md), from random bytes and in little: entries, and a node
-//! under any order of events.
+//! Short runs of two fuzz targets (fuzz/README.md) on random input: entry decoding, and a node
+//! under arbitrary event orders.
 #![expect(clippy::indexing_slicing, clippy::expect_used, clippy::panic, reason = "tests")]
 
 mod commands;

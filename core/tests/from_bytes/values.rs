@@ -1,4 +1,4 @@
-//! Larger values that commands and requests hold, from bytes.
+//! Generates the compound values in commands and requests from fuzzer input.
 
 use jindou_core::{
     channel_info::{ChannelInfo, List, ListChange},
@@ -24,7 +24,6 @@ pub(crate) fn list(input: &mut Input<'_>) -> List {
     }
 }
 
-/// What happens to a list.
 pub(crate) fn list_change(input: &mut Input<'_>) -> ListChange {
     match input.byte() % 4 {
         0 => ListChange::Add,
@@ -46,7 +45,6 @@ pub(crate) fn info(input: &mut Input<'_>) -> ChannelInfo {
     }
 }
 
-/// What becomes of commands on a device.
 pub(crate) fn device_change(input: &mut Input<'_>) -> DeviceChange {
     let (uid, device_id) = (input.name(), input.name());
     let action = match input.byte() % 4 {
@@ -60,7 +58,6 @@ pub(crate) fn device_change(input: &mut Input<'_>) -> DeviceChange {
     DeviceChange { uid, device_id, action }
 }
 
-/// An event of a stream.
 pub(crate) fn event(input: &mut Input<'_>) -> StreamEvent {
     StreamEvent {
         stream: StreamKey::new(input.channel(), input.name()),
@@ -89,7 +86,6 @@ pub(crate) fn event(input: &mut Input<'_>) -> StreamEvent {
     }
 }
 
-/// A piece of an import.
 pub(crate) fn import(input: &mut Input<'_>) -> Import {
     match input.byte() % 4 {
         0 => Import::Messages {

@@ -1,5 +1,5 @@
-//! What the manual says of conversations (docs/messages.md#conversations), in a few lines. The shards
-//! of a simulated world, those of simulated nodes and the built binary are compared with it.
+//! A reference model of conversations (docs/messages.md#conversations). The single-node harness,
+//! the cluster harness and the built binary are checked against it.
 #![allow(dead_code, reason = "each test compares what it can see")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,14 +9,14 @@ use jindou_core::{
     id::{ChannelId, Name},
 };
 
-/// A stored message. Its seq is its place in the channel, from 1.
+/// A stored message. Its seq is its position in the channel, from 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Message {
     pub(crate) from: Name,
     pub(crate) client_msg_no: Name,
 }
 
-/// What is stored of a user's view of a channel.
+/// A user's stored conversation state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Row {
     pub(crate) read_to: u64,
@@ -25,19 +25,19 @@ pub(crate) struct Row {
     is_hidden: bool,
 }
 
-/// What a sync asks for.
+/// The parameters of a sync.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Query {
-    /// Messages of a conversation, at most.
+    /// The message limit per conversation.
     pub(crate) message_count: usize,
     pub(crate) is_unread_only: bool,
     /// The last seqs that the client has.
     pub(crate) known: BTreeMap<ChannelId, u64>,
-    /// Channel types that are left out, unless the client has something of the channel.
+    /// Channel types to omit, unless the channel is in `known`.
     pub(crate) excluded: Vec<u8>,
 }
 
-/// A conversation as a sync shows it.
+/// A conversation in a sync response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Item {
     pub(crate) channel: ChannelId,
@@ -86,7 +86,8 @@ impl Model {
             .is_some_and(|group| group.members.contains(uid) && !group.denied.contains(uid))
     }
 
-    /// A message is stored; its seq. The first of two people opens a conversation for both.
+    /// Stores a message and returns its seq. A person channel's first message creates both
+    /// conversations.
     pub(crate) fn send(&mut self, from: &str, channel: &ChannelId, client_msg_no: &str) -> u64 {
         let message = Message { from: from.into(), client_msg_no: client_msg_no.into() };
         let messages = &mut self.channels.entry(channel.clone()).or_default().messages;
@@ -107,14 +108,14 @@ impl Model {
         change(self.rows.entry((uid.into(), channel.clone())).or_default());
     }
 
-    /// A conversation begins, if there is none.
+    /// Creates a conversation if it does not exist.
     pub(crate) fn open(&mut self, uid: &str, channel: &ChannelId, read_to: u64) {
         if self.row(uid, channel).is_none() {
             self.touch(uid, channel, |row| row.read_to = read_to);
         }
     }
 
-    /// Everything up to `seq` is read; a read position never moves back. Who has left hears no more of it.
+    /// Advances the read position to `seq`, unless the user has left.
     pub(crate) fn read_to(&mut self, uid: &str, channel: &ChannelId, seq: u64) {
         let has_left = self.left.contains(&(uid.into(), channel.clone()));
         if !has_left && seq > self.row(uid, channel).map_or(0, |row| row.read_to) {
@@ -122,14 +123,14 @@ impl Model {
         }
     }
 
-    /// What there is up to `seq` is hidden, for good.
+    /// Permanently hides messages up to `seq`.
     pub(crate) fn delete(&mut self, uid: &str, channel: &ChannelId, seq: u64) {
         if seq > 0 && self.row(uid, channel).is_some() {
             self.touch(uid, channel, |row| row.deleted_to = seq.max(row.deleted_to));
         }
     }
 
-    /// A user joins a group: everything is read. Who is a member already goes on as before.
+    /// Adds a member, with all existing messages read. Has no effect on an existing member.
     pub(crate) fn add(&mut self, uid: &str, group: &ChannelId) {
         if self.channels.entry(group.clone()).or_default().members.insert(uid.into()) {
             let last = self.last(group);
@@ -138,20 +139,20 @@ impl Model {
         }
     }
 
-    /// A user leaves a group; its conversation goes.
+    /// Removes a member and their conversation.
     pub(crate) fn remove(&mut self, uid: &str, group: &ChannelId) {
         self.channels.entry(group.clone()).or_default().members.remove(uid);
         self.rows.remove(&(uid.into(), group.clone()));
         self.left.insert((uid.into(), group.clone()));
     }
 
-    /// The members become one user; all others leave.
+    /// Makes one user the only member.
     pub(crate) fn reset(&mut self, uid: &str, group: &ChannelId) {
         self.remove_all_but(Some(uid), group);
         self.add(uid, group);
     }
 
-    /// All members leave, but maybe one.
+    /// Removes all members except `uid`.
     pub(crate) fn remove_all_but(&mut self, uid: Option<&str>, group: &ChannelId) {
         let members = self.channels.entry(group.clone()).or_default().members.clone();
         for member in members.iter().filter(|member| Some(&***member) != uid) {
@@ -159,7 +160,7 @@ impl Model {
         }
     }
 
-    /// A user comes onto a group's deny list, and does not see its conversation.
+    /// Adds a user to the deny list, which hides the conversation.
     pub(crate) fn deny(&mut self, uid: &str, group: &ChannelId) {
         self.channels.entry(group.clone()).or_default().denied.insert(uid.into());
         if self.row(uid, group).is_some() {
@@ -167,7 +168,7 @@ impl Model {
         }
     }
 
-    /// A user comes off a group's deny list, and sees what it saw before.
+    /// Removes a user from the deny list, which restores the conversation.
     pub(crate) fn pardon(&mut self, uid: &str, group: &ChannelId) {
         let channel = self.channels.entry(group.clone()).or_default();
         channel.denied.remove(uid);
@@ -179,12 +180,12 @@ impl Model {
         }
     }
 
-    /// What is stored of one view.
+    /// A conversation's stored state.
     pub(crate) fn row(&self, uid: &str, channel: &ChannelId) -> Option<Row> {
         self.rows.get(&(uid.into(), channel.clone())).copied()
     }
 
-    /// Every view, by user and channel: (read_to, deleted_to).
+    /// (read_to, deleted_to) of every conversation, by user and channel.
     pub(crate) fn rows(&self) -> BTreeMap<(Name, ChannelId), (u64, u64)> {
         let rows = self.rows.iter();
         rows.map(|(key, row)| (key.clone(), (row.read_to, row.deleted_to))).collect()
@@ -196,19 +197,19 @@ impl Model {
         rows.map(|((_, channel), row)| (channel, *row)).collect()
     }
 
-    /// What a user has not read of a channel. What it wrote itself it has read, and all before it.
+    /// A user's unread count. Sending a message marks it and all earlier ones as read.
     pub(crate) fn unread(&self, uid: &str, channel: &ChannelId) -> u64 {
         self.last(channel) - self.read_position(uid, channel)
     }
 
     fn read_position(&self, uid: &str, channel: &ChannelId) -> u64 {
         let row = self.row(uid, channel).unwrap_or_default();
-        // What is deleted has been read.
+        // Deleted messages count as read.
         row.read_to.max(row.deleted_to).max(self.own_last(uid, channel))
     }
 
-    /// What a sync shows, by channel: conversations with something above what the user deleted, and
-    /// above what it has or has read.
+    /// The sync response, sorted by channel: conversations with messages above both the deletion
+    /// mark and the known or read position.
     pub(crate) fn sync(&self, uid: &str, query: &Query) -> Vec<Item> {
         let shown = self.conversations(uid).into_iter().filter_map(|(channel, row)| {
             let known = query.known.get(channel);

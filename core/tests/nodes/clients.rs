@@ -1,4 +1,4 @@
-//! The nodes' callers: clients over JSON-RPC, and a back end's requests.
+//! JSON-RPC clients and backend requests for the cluster harness.
 
 use jindou_core::stream::{StreamKey, StreamView};
 
@@ -17,7 +17,6 @@ impl Nodes {
         client
     }
 
-    /// The client's connection is over.
     pub(crate) fn hang_up(&mut self, client: Client) {
         self.event(client.node, client.conn.shard().0, Event::Closed { conn: client.conn });
     }
@@ -27,7 +26,6 @@ impl Nodes {
         self.begin_to_show(node, (uid, device), "")
     }
 
-    /// The same with a token.
     pub(crate) fn begin_to_show(
         &mut self,
         node: usize,
@@ -60,7 +58,7 @@ impl Nodes {
         self.say(client, &json!({"method": "send", "id": number, "params": params}));
     }
 
-    /// The same to a group, with so many bytes of payload.
+    /// Sends `size` bytes of payload to a group channel.
     pub(crate) fn send_large(&mut self, client: Client, group: &str, number: &str, size: usize) {
         let payload = "AAAA".repeat(size / 3);
         let params = json!({"channelId": group, "channelType": 2, "clientMsgNo": number,
@@ -75,7 +73,7 @@ impl Nodes {
         self.say(client, &json!({"method": "send", "id": number, "params": params}));
     }
 
-    /// What came since the last call; every RECV is acknowledged.
+    /// Returns the objects received since the last call, and acknowledges every RECV.
     pub(crate) fn heard(&mut self, client: Client) -> Vec<Value> {
         let bytes = self.outputs.remove(&client).unwrap_or_default();
         let stream = serde_json::Deserializer::from_slice(&bytes).into_iter::<Value>();
@@ -90,7 +88,7 @@ impl Nodes {
         objects
     }
 
-    /// (id, reason, seq) of the answers to sends, and (channel, seq) of RECVs, since the last call.
+    /// Returns the SENDACKs and RECVs received since the last call.
     pub(crate) fn listen(&mut self, client: Client) -> (Vec<Ack>, Vec<Recv>) {
         let (mut acks, mut recvs) = (Vec::new(), Vec::new());
         for object in self.heard(client) {
@@ -106,7 +104,7 @@ impl Nodes {
         (acks, recvs)
     }
 
-    /// Sends and gives (reason, seq).
+    /// Sends a message and returns (reason, seq).
     pub(crate) fn send_wait(
         &mut self,
         client: Client,
@@ -121,7 +119,7 @@ impl Nodes {
         (ack.1, ack.2)
     }
 
-    // ---- back end ----
+    // ---- backend ----
 
     pub(crate) fn ask(&mut self, node: usize, to: Target, request: Request) -> RequestToken {
         self.ask_at((node, ShardId(0)), to, request)
@@ -157,7 +155,7 @@ impl Nodes {
         assert!(matches!(self.ask_wait(0, id, request), Reply::Done));
     }
 
-    /// The client numbers of a channel's messages, in order of seq.
+    /// The `client_msg_no` of each of a channel's messages, in seq order.
     pub(crate) fn stored(&self, channel: &ChannelId) -> Vec<String> {
         let leader = self.leaders[&channel.slot(self.slot_count)];
         let messages = &self.nodes[leader].store.messages;
@@ -165,7 +163,7 @@ impl Nodes {
         of.map(|(_, message)| message.client_msg_no.to_string()).collect()
     }
 
-    /// The devices of a user with positions of their own in commands.
+    /// A user's devices that have their own command message cursors.
     pub(crate) fn command_devices(&self, uid: &str) -> Vec<Name> {
         let leader = self.leaders[&self.slot_of(uid)];
         let devices = self.nodes[leader].store.command_devices.keys();

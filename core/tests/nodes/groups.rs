@@ -1,31 +1,31 @@
-//! The nodes' groups: who leads a slot, and which entries each replica has applied.
+//! Mock Raft groups for the cluster harness: leadership and log application.
 
 use super::*;
 
 impl Nodes {
-    /// An election that nobody wins.
+    /// Advances the term without electing a leader.
     pub(crate) fn elect_nobody(&mut self, slot: SlotId) {
         self.terms.entry(slot).and_modify(|term| *term += 1);
     }
 
-    /// Makes a node the leader of a slot. The old one is told, if it can be.
+    /// Makes a node the leader, and notifies the previous one if it is reachable.
     pub(crate) fn lead(&mut self, slot: SlotId, node: usize) {
         self.elect(slot, node);
         self.serve(slot);
     }
 
-    /// The same without a new term: whoever has a higher number may still be elected in it.
+    /// Changes the leader within a term, as when a node with a higher ID is also elected in it.
     pub(crate) fn outbid(&mut self, slot: SlotId, node: usize) {
         self.terms.entry(slot).and_modify(|term| *term -= 1);
         self.lead(slot, node);
     }
 
-    /// A replica refuses the leaders of before: the next one leads in a much later term.
+    /// Simulates a replica fencing earlier leaders: the next leader has a much higher term.
     pub(crate) fn refuse_leaders(&mut self, slot: SlotId) {
         self.terms.entry(slot).and_modify(|term| *term += 3 * TERMS_SKIPPED);
     }
 
-    /// All hear of a slot's next leader, which does not lead before [`Nodes::serve`].
+    /// Announces the next leader, which does not serve until [`Nodes::serve`].
     pub(crate) fn elect(&mut self, slot: SlotId, node: usize) {
         let old = self.leaders.insert(slot, node);
         let term = *self.terms.entry(slot).and_modify(|term| *term += 1).or_insert(1);
@@ -33,7 +33,7 @@ impl Nodes {
             if old == node || self.can_talk(node, old) {
                 self.resign(old, slot);
             } else {
-                // It does not hear of it, and only knows that its lease is over.
+                // The old leader is unreachable and only sees its lease expire.
                 self.stale.insert((old, slot));
                 self.slot_event(old, slot, Event::Leases(vec![(slot, 0)]));
             }
@@ -50,7 +50,7 @@ impl Nodes {
         }
     }
 
-    /// The leader of a slot leads.
+    /// Lets the elected leader serve.
     pub(crate) fn serve(&mut self, slot: SlotId) {
         let node = self.leaders[&slot];
         self.slot_event(node, slot, Event::Leading { slot, leading: true });
@@ -68,13 +68,13 @@ impl Nodes {
         }
     }
 
-    /// Until when the leader of a slot knows that it is the only one.
+    /// Sets the expiry of the leader's lease.
     pub(crate) fn lease(&mut self, slot: SlotId, until_ms: u64) {
         let leader = self.leaders[&slot];
         self.slot_event(leader, slot, Event::Leases(vec![(slot, until_ms)]));
     }
 
-    /// A node is told to stop.
+    /// Starts a node's graceful shutdown.
     pub(crate) fn drain(&mut self, node: usize) {
         for shard in 0..self.nodes[node].settings.shard_count {
             self.event(node, shard, Event::Drain);
@@ -85,7 +85,7 @@ impl Nodes {
         self.nodes[node].shards.iter().all(Shard::is_idle)
     }
 
-    /// All slots of a node go to others that are alive.
+    /// Moves leadership of all the node's Raft groups to other live replicas.
     pub(crate) fn lead_elsewhere(&mut self, node: usize) {
         let slots: Vec<SlotId> =
             self.leaders.iter().filter(|(_, n)| **n == node).map(|(slot, _)| *slot).collect();
@@ -107,7 +107,7 @@ impl Nodes {
         }
     }
 
-    /// Replicas that their leader reaches, and that do not know it, hear of it; and of all entries.
+    /// Sends the current leader and all missing entries to every reachable replica.
     pub(super) fn catch_up(&mut self) {
         for (node, slot) in self.stale.clone() {
             let leader = self.leaders[&slot];
@@ -131,7 +131,6 @@ impl Nodes {
         }
     }
 
-    /// How many entries a slot has.
     pub(crate) fn log_len(&self, slot: SlotId) -> usize {
         self.logs.get(&slot).map_or(0, Vec::len)
     }

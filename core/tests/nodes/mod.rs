@@ -1,6 +1,5 @@
-//! Several nodes without sockets, disks or threads: shards, a log per slot that every replica
-//! applies, links that a test can cut, leaders that a test moves. What crosses a link does so as
-//! bytes. Time moves when a test says so.
+//! An in-memory cluster harness: shards, a shared log per Raft group, and links that carry encoded
+//! envelopes. Tests control partitions, leadership and time.
 
 mod clients;
 mod groups;
@@ -30,16 +29,16 @@ use serde_json::{Value, json};
 
 /// From a node's shard to a node.
 type Link = (usize, u16, usize);
-/// (id, reason, seq) of the answer to a send.
+/// (id, reason, seq) of a SENDACK.
 pub(crate) type Ack = (String, u64, u64);
 /// (channel, seq) of a RECV.
 pub(crate) type Recv = (String, u64);
 
 /// How long a node is down before it counts as dead.
 const DEAD_MS: u64 = 1_500;
-/// After so long without an answer a link is down.
+/// A stalled link is declared down after this time.
 const SILENCE_MS: u64 = 1_200;
-/// What is due so soon is part of a moment.
+/// [`Nodes::run`] also waits for timers that are due within this time.
 const MOMENT_MS: u64 = 5;
 
 /// A client of one of the nodes.
@@ -54,39 +53,39 @@ struct Node {
     shards: Vec<Shard>,
     inboxes: Vec<Inbox>,
     store: Store,
-    /// By slot: the index of the next entry to apply.
+    /// The index of each Raft group's next entry to apply.
     next: BTreeMap<SlotId, usize>,
     alive: bool,
     incarnation: u64,
 }
 
-/// The nodes and what is between them.
+/// The nodes and their network.
 pub(crate) struct Nodes {
     nodes: Vec<Node>,
-    /// The first so many nodes have a replica of each slot.
+    /// The first `replicas` nodes replicate every Raft group.
     replicas: usize,
     pub(crate) slot_count: u16,
     logs: BTreeMap<SlotId, Vec<Bytes>>,
     pub(crate) leaders: BTreeMap<SlotId, usize>,
     terms: BTreeMap<SlotId, u64>,
-    /// By (from, its shard, to): what is on its way.
+    /// In-flight envelopes by (source node, source shard, target node).
     links: BTreeMap<Link, VecDeque<(Place, Vec<u8>)>>,
-    /// Cut links and since when.
+    /// Cut links, with the time of the cut.
     cut: BTreeMap<(usize, usize), u64>,
     dead: BTreeSet<(usize, usize)>,
-    /// Between these nothing arrives, since when, and nobody has noticed.
+    /// Links that deliver nothing but have not timed out yet, with the start of the stall.
     stalled: BTreeMap<(usize, usize), u64>,
-    /// Who still takes itself for the leader of a slot.
+    /// Deposed leaders that do not know it yet.
     stale: BTreeSet<(usize, SlotId)>,
     /// Nodes of the first release, as far as links are concerned.
     pub(crate) first_release: BTreeSet<usize>,
-    /// A shard of a node that gets no turn.
+    /// A shard that is not stepped.
     pub(crate) standing: Option<(usize, ShardId)>,
     /// A node whose client sockets take no fan-out.
     pub(crate) congested: Option<usize>,
-    /// Connections that their shard does not want read.
+    /// Connections whose reads are paused.
     pub(crate) paused: BTreeSet<Client>,
-    /// Bytes sent between nodes, those of parcels among them, and bytes written to clients.
+    /// Bytes sent between nodes, the share in delivery batches, and bytes written to clients.
     pub(crate) link_bytes: usize,
     pub(crate) parcel_bytes: usize,
     pub(crate) client_bytes: usize,
@@ -97,13 +96,13 @@ pub(crate) struct Nodes {
     pub(crate) closed: BTreeSet<Client>,
     replies: BTreeMap<RequestToken, Reply>,
     pub(crate) told: Vec<Dispatch>,
-    /// What a hook says of everything that clients send, if there is one.
+    /// The hook's verdict on every client send, if a hook is set.
     pub(crate) hook: Option<Verdict>,
     pub(crate) keys: BTreeMap<(usize, String), Bytes>,
     next_conn: u32,
     next_token: u64,
     now: Now,
-    /// When the first shard wants its next turn.
+    /// The earliest wake-up requested by a shard.
     wake_at_ms: Option<u64>,
 }
 
@@ -112,12 +111,12 @@ pub(crate) fn node_id(node: usize) -> NodeId {
 }
 
 impl Nodes {
-    /// `shards` by node; the first `replicas` nodes have a replica of each slot.
+    /// `shards` is each node's shard count. The first `replicas` nodes replicate every Raft group.
     pub(crate) fn new(shards: &[u16], replicas: usize, slot_count: u16) -> Self {
         Self::with(shards, replicas, slot_count, |_| {})
     }
 
-    /// The same with other settings on all nodes.
+    /// Like `new`, with modified settings on all nodes.
     pub(crate) fn with(
         shards: &[u16],
         replicas: usize,
@@ -187,7 +186,7 @@ impl Nodes {
         (0..self.slot_count).map(SlotId).chain([CLUSTER_SLOT]).collect()
     }
 
-    /// Other settings for one node, which starts anew with them.
+    /// Restarts one node with modified settings.
     pub(crate) fn set(&mut self, node: usize, change: impl FnOnce(&mut Settings)) {
         self.kill(node);
         self.lead_elsewhere(node);
@@ -210,7 +209,7 @@ impl Nodes {
         }
     }
 
-    /// A hook judges what clients of all nodes send.
+    /// Enables a hook with a fixed verdict on all nodes.
     pub(crate) fn set_hook(&mut self, verdict: Verdict) {
         self.hook = Some(verdict);
         for node in 0..self.nodes.len() {
@@ -227,7 +226,7 @@ impl Nodes {
 
     // ---- nodes and links ----
 
-    /// Starts a node on what it has stored, which takes a moment.
+    /// Starts a node from its store, advancing time by 1 ms.
     pub(crate) fn start(&mut self, node: usize) {
         self.tick(1);
         let of = &mut self.nodes[node];
@@ -269,7 +268,7 @@ impl Nodes {
         self.catch_up();
     }
 
-    /// The process dies: its sessions, its memory and what was on its way.
+    /// Kills a node, losing its sessions, memory and in-flight envelopes.
     pub(crate) fn kill(&mut self, node: usize) {
         self.nodes[node].alive = false;
         self.stale.retain(|(of, _)| *of != node);
@@ -296,7 +295,7 @@ impl Nodes {
         a == b || (self.nodes[a].alive && self.nodes[b].alive && !self.is_cut(a, b))
     }
 
-    /// Whether what one node sends to another arrives.
+    /// Whether the link is up and not stalled.
     pub(crate) fn is_heard(&self, a: usize, b: usize) -> bool {
         self.can_talk(a, b) && !self.stalled.contains_key(&Self::pair(a, b))
     }
@@ -322,7 +321,7 @@ impl Nodes {
         }
     }
 
-    /// One node takes another for dead, which knows nothing of it.
+    /// Makes `me` consider `other` dead, without `other` noticing.
     pub(crate) fn bury(&mut self, me: usize, other: usize) {
         for shard in 0..self.nodes[me].settings.shard_count {
             let state = PeerState::Dead;
@@ -330,7 +329,7 @@ impl Nodes {
         }
     }
 
-    /// A node belongs to the cluster no more; it may still run.
+    /// Removes a node from the cluster without stopping it.
     pub(crate) fn remove(&mut self, node: usize) {
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
             self.cut(node, other);
@@ -349,14 +348,14 @@ impl Nodes {
         self.tell(a, b, PeerState::Down);
     }
 
-    /// Nothing arrives between two nodes any more. They notice it by their pings.
+    /// Silently stops delivery between two nodes until their pings time out.
     pub(crate) fn stall(&mut self, a: usize, b: usize) {
         if self.can_talk(a, b) && a != b {
             self.stalled.entry(Self::pair(a, b)).or_insert(self.now.mono_ms);
         }
     }
 
-    /// What is on its way between two nodes is lost, and nothing goes until it is healed.
+    /// Drops in-flight envelopes and keeps the link down until it is healed.
     pub(crate) fn cut(&mut self, a: usize, b: usize) {
         if self.can_talk(a, b) && a != b {
             self.lose_link(a, b);
@@ -427,7 +426,7 @@ impl Nodes {
         busy
     }
 
-    /// Turns until nothing is left to do for the next moment.
+    /// Runs until the nodes are idle and no short timer is pending.
     pub(crate) fn run(&mut self) {
         let mut turns = 0;
         while self.turn(usize::MAX) || self.wait_a_moment() {
@@ -436,7 +435,7 @@ impl Nodes {
         }
     }
 
-    /// Moves time on to what is due in a moment, if anything is.
+    /// Advances to the next timer if it is due within [`SHORT_TIMER_MS`].
     fn wait_a_moment(&mut self) -> bool {
         let now = self.now.mono_ms;
         let due = self.wake_at_ms.take().filter(|due| (now + 1..=now + MOMENT_MS).contains(due));
@@ -453,7 +452,7 @@ impl Nodes {
         }
     }
 
-    /// Moves time on, and does nothing else.
+    /// Advances time without stepping the shards.
     pub(crate) fn tick(&mut self, ms: u64) {
         self.now.mono_ms += ms;
         self.now.mono_us += 1_000 * ms;

@@ -1,4 +1,4 @@
-//! Stories of one node without sockets or disks: what a shard promises, on one shard and on three.
+//! Single-node messaging guarantees, on one shard and on three.
 
 use std::net::IpAddr;
 
@@ -112,7 +112,7 @@ fn g4_a_repeated_send_is_known_whenever_the_format_rises_and_whoever_has_heard_o
         world.write_format(3);
         assert_eq!(world.send_wait(ann, "bob", 1, "before"), before);
         let after = world.send_wait(ann, "bob", 1, "after");
-        // The next leader has not been told yet.
+        // The next leader does not know the new format yet.
         world.restart();
         let ann = world.connect("ann");
         assert_eq!(world.send_wait(ann, "bob", 1, "after"), after);
@@ -202,7 +202,7 @@ fn a_visitor_whose_chat_began_without_a_conversation_gets_one_with_the_next_mess
         let channel = ChannelId::new("guest", 10);
         let guest = world.connect("guest");
         world.send_wait(guest, "guest", 10, "1");
-        // As 0.1.0 has left it: by its rules a removal takes the row and nothing else.
+        // Reproduce the state left by 0.1.0, where a removal deletes the row without a tombstone.
         let (list, change, uids) = (List::Members, ListChange::Remove, vec!["guest".into()]);
         let request = Request::ChangeList { channel: channel.clone(), list, change, uids };
         world.ask_wait("guest", request);
@@ -383,7 +383,7 @@ fn who_slept_finds_a_message_once_and_can_acknowledge_it_when_it_wakes() {
     let ping = serde_json::json!({"method": "ping", "id": "p"});
     let mut world = World::new(1);
     let (ann, bob) = (world.connect("ann"), world.connect("bob"));
-    // A ping of the sleeper's crosses the message.
+    // The client's last ping crosses the message in flight.
     world.send_wait(ann, "bob", 1, "1");
     world.say(bob, &ping);
     world.advance(175_000);
@@ -391,7 +391,7 @@ fn who_slept_finds_a_message_once_and_can_acknowledge_it_when_it_wakes() {
     world.say(bob, &ping);
     world.advance(5_000);
     assert_eq!(world.received(bob), [0; 0]);
-    // It is awake, and has lost it.
+    // The client is active again but has not acknowledged the message.
     world.advance(30_000);
     assert_eq!(world.received(bob), [1]);
 }
@@ -452,7 +452,7 @@ fn only_a_trusted_peer_may_name_the_client_and_only_once() {
     assert_eq!(peer_of("8.8.8.0/24", "127.0.0.1:9"), "127.0.0.1:9");
 }
 
-/// Otherwise all clients of a gateway share its places, or whoever forges addresses has any number of them.
+/// Otherwise a proxy's clients would share one limit, or forged addresses would bypass it.
 #[test]
 fn a_connection_counts_for_whom_its_gateway_speaks() {
     let mut world = World::with(Settings { counts_addresses: true, ..Settings::default() });
@@ -518,7 +518,7 @@ fn g18_one_user_opens_so_many_sessions_and_no_more() {
     assert_eq!(answer["error"]["code"], 22);
     assert!(world.is_closed(third) && !world.is_closed(first));
     world.connect("bob");
-    // A device that comes again takes the place of its old session.
+    // A reconnecting device replaces its old session.
     let (again, answer) = world.try_connect("ann", "a", 0, "");
     assert_eq!(answer["result"]["reasonCode"], 1);
     assert!(world.is_closed(first) && !world.is_closed(again));

@@ -1,5 +1,4 @@
-//! Stories of several nodes: what clients of different nodes may rely on while links fail and
-//! leaders move.
+//! Client guarantees across nodes during link failures and leader changes.
 
 use crate::nodes::{Nodes, node_id};
 use jindou_core::{
@@ -9,7 +8,7 @@ use jindou_core::{
     shard::CLUSTER_SLOT,
 };
 
-/// Three replicas of different size, and a node without any.
+/// Three replicas with different shard counts, and a node without replicas.
 fn four() -> Nodes {
     Nodes::new(&[2, 1, 3, 2], 3, 8)
 }
@@ -141,7 +140,7 @@ fn what_a_dead_leader_has_stored_is_delivered_by_the_next() {
     nodes.run();
     nodes.send_wait(ann, "kim", 1, "0");
     nodes.send(ann, "kim", 1, "1");
-    // Until it is stored everywhere, and not until its way out of the leader.
+    // Stop once the message is replicated, before the leader delivers it.
     while nodes.stored(&channel).len() < 2 {
         nodes.turn(1);
     }
@@ -218,8 +217,8 @@ fn the_second_leader_of_a_term_is_found_by_those_who_heard_of_the_first() {
     }
 }
 
-/// Its leader dies with the answer, somebody else has the opposite done by the next one, and then the
-/// first asks again.
+/// The reply to a removal is lost, another caller reverses the change, and the removal is then
+/// retried on the next leader.
 #[test]
 fn a_change_that_is_asked_of_two_leaders_is_made_once() {
     let mut nodes = four();
@@ -347,8 +346,8 @@ fn without_a_lease_nothing_is_read() {
     assert!(matches!(nodes.answer(reads), Some(Reply::Info(Some(info))) if info.disband));
 }
 
-/// The first message of two has its answer when both have their conversations, one of them in a slot
-/// whose next leader is known before it leads.
+/// A person channel's first message is acknowledged once both conversations exist. Here one of them
+/// is in a Raft group whose leader is elected but not yet serving.
 #[test]
 fn a_row_for_a_leader_that_does_not_lead_yet_is_taken_when_it_does() {
     let mut nodes = Nodes::new(&[1, 1, 1], 3, 64);
@@ -404,8 +403,8 @@ fn recipients_that_came_with_a_send_are_known_to_the_next_leader() {
     assert_eq!(seqs(&nodes.listen(kim).1), [1, 2]);
 }
 
-/// Each node leads a channel, and is the home of a user whose session is on the other: the pushes
-/// stand behind the parcels of the other channel, which wait for pushes.
+/// Each node leads one channel and owns the presence of a user connected to the other node. Pushes
+/// therefore queue behind the other channel's delivery batches, which themselves wait for pushes.
 #[test]
 fn two_homes_do_not_wait_for_each_other() {
     let mut nodes = Nodes::new(&[1, 1], 2, 8);
@@ -451,8 +450,7 @@ fn two_homes_do_not_wait_for_each_other() {
     }
 }
 
-/// What has reached everybody is not delivered again by the next leader; and if it is, its sender
-/// does not hear of it, however much it has sent and got since.
+/// Redelivery never echoes a message to its sender, however much traffic the session has had since.
 #[test]
 fn a_sender_never_gets_its_own_messages() {
     let mut nodes = Nodes::new(&[2, 2, 2, 2], 3, 8);
@@ -466,7 +464,7 @@ fn a_sender_never_gets_its_own_messages() {
         nodes.send(bob, "g", 2, &format!("b{n}"));
         nodes.turn(2);
     }
-    // Nobody hears what was delivered.
+    // The followers do not learn which messages were delivered.
     for other in [0, 2, 3] {
         nodes.cut(1, other);
     }
@@ -490,7 +488,7 @@ fn a_sender_never_gets_its_own_messages() {
     }
 }
 
-/// Each node is killed and comes back with nothing but its replicas, while all send.
+/// Each node is killed and restarted from its store while all clients send.
 #[test]
 fn killed_nodes_leave_nothing_undone() {
     let mut nodes = Nodes::new(&[2, 2, 2], 3, 16);
@@ -525,12 +523,12 @@ fn killed_nodes_leave_nothing_undone() {
         nodes.kill(victim);
         send(&mut nodes, &clients, 10);
         nodes.lead_elsewhere(victim);
-        // Once before it counts as dead.
+        // One node restarts before it is declared dead.
         if victim == 1 {
             send(&mut nodes, &clients, 10);
         } else {
             send(&mut nodes, &clients, 100);
-            // Less than the time after which everything is repeated.
+            // Shorter than the retransmission timeout.
             nodes.advance(2_000);
             for node in (0..3).filter(|node| *node != victim) {
                 assert!(nodes.is_idle(node), "node {node} waits for something");
@@ -552,10 +550,11 @@ fn killed_nodes_leave_nothing_undone() {
     for node in 0..3 {
         assert!(nodes.is_idle(node), "node {node} waits for something");
     }
-    // Everybody has everything that is new, once, and each next leader has nothing to repeat.
+    // Every client gets each new message once, and the next leaders have nothing to redeliver.
     for (n, client) in clients.iter_mut().enumerate() {
         nodes.listen(*client);
-        // Its home did not hear of it for so long that pushes passed it by.
+        // The session was closed because it missed pushes while its presence owner could not reach
+        // it.
         if nodes.closed.contains(client) {
             *client = nodes.connect(n % 3, &names[n]);
         }
@@ -575,7 +574,7 @@ fn killed_nodes_leave_nothing_undone() {
     }
 }
 
-/// Followers hear with the next entry what is delivered. Only when none comes is one made for it.
+/// Delivery progress is piggybacked on the next entry, and gets its own entry only if none follows.
 #[test]
 fn a_slow_chat_takes_an_entry_for_each_message_and_one_at_its_end() {
     let mut nodes = Nodes::new(&[1, 1, 1], 3, 8);

@@ -1,5 +1,5 @@
-//! Commands on several nodes: every recipient of a stored one has a row for its position when the
-//! command is acknowledged, and what was fetched on one node is acknowledged on another.
+//! Command messages in a cluster: every recipient has a cursor by the time a message is
+//! acknowledged, and a fetch on one node can be acknowledged on another.
 
 use crate::nodes::Nodes;
 use jindou_core::{
@@ -15,7 +15,7 @@ fn four() -> Nodes {
     Nodes::new(&[2, 1, 3, 2], 3, 8)
 }
 
-/// A back end's command to a channel, by its stored id.
+/// A backend's command message to a stored channel ID.
 fn send(channel: &ChannelId, from: &str, number: &str) -> Request {
     Request::Send(Box::new(ApiSend {
         channel: channel.clone(),
@@ -147,7 +147,7 @@ fn rows_are_written_once_and_again_only_by_a_new_leader() {
     let (base, channel) = (ChannelId::new("g", 2), ChannelId::new("g____cmd", 2));
     let slot = nodes.slot_of(&base.id);
     assert_eq!(command(&mut nodes, 0, &channel, "ann", "a1"), 1);
-    // The second of the sender looks after its row; from then on nothing is written.
+    // The sender's second message ensures its own cursor. After that, no cursor is written.
     assert_eq!(command(&mut nodes, 0, &channel, "ann", "a2"), 2);
     nodes.advance(2_000);
     let written = nodes.log_len(slot);
@@ -234,7 +234,7 @@ fn what_one_node_gave_is_acknowledged_on_another_through_changes_of_leader() {
     take(&mut nodes, 3);
     assert_eq!(positions(&mut nodes, 1, "bob"), [0, 0]);
     mark_fetched(&mut nodes, 0, vec![(g.clone(), 2), (h.clone(), 3)]);
-    // Each answer replaces what was fetched before.
+    // Each fetch replaces the previous one.
     mark_fetched(&mut nodes, 1, vec![(g.clone(), 1)]);
     let slot = nodes.slot_of("bob");
     let next = (nodes.leaders[&slot] + 1) % 3;
@@ -244,7 +244,7 @@ fn what_one_node_gave_is_acknowledged_on_another_through_changes_of_leader() {
     assert_eq!(positions(&mut nodes, 3, "bob"), [1, 0]);
     take(&mut nodes, 0);
     assert_eq!(positions(&mut nodes, 3, "bob"), [1, 0]);
-    // A RECVACK of a master device moves a row that is there, and never back.
+    // A master device's RECVACK only advances an existing cursor.
     for (channel, seq, expected) in
         [(&h, 2, [1, 2]), (&h, 1, [1, 2]), (&ChannelId::new("x____cmd", 2), 5, [1, 2])]
     {

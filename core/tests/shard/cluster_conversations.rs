@@ -1,5 +1,5 @@
-//! G10 on several nodes: a reference model of conversations and unread counts beside the real shards,
-//! after every operation, while leaders move and nodes die and come back.
+//! G10 in a cluster: compares conversations and unread counts with a reference model after every
+//! operation, through leader changes and restarts.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use jindou_core::{
 use proptest::prelude::*;
 
 const USERS: [&str; 4] = ["ann", "bob", "eve", "kim"];
-/// Nodes with a replica of every slot; the last one has none.
+/// Nodes that replicate every Raft group. The last node has no replicas.
 const REPLICAS: usize = 3;
 
 #[derive(Clone, Debug)]
@@ -24,19 +24,19 @@ enum Op {
     Group(usize),
     /// A user writes to another, or to itself.
     Person(usize, usize),
-    /// Everything of a channel but so many messages is read (clearUnread, setUnread).
+    /// Marks all but the last n messages as read (clearUnread, setUnread).
     Read(usize, usize, u64),
     /// A conversation is deleted.
     Delete(usize, usize),
     Remove(usize),
     Add(usize),
-    /// The members become one user.
+    /// A user becomes the only member.
     Reset(usize),
     /// A user is put on the group's deny list, or taken off it.
     Deny(usize, bool),
-    /// A slot gets another leader.
+    /// A Raft group changes its leader.
     Lead(u16, usize),
-    /// A node dies, its slots go on elsewhere, and it comes back.
+    /// A node is killed and restarts after failover.
     Kill(usize),
 }
 
@@ -60,7 +60,7 @@ fn group() -> ChannelId {
     ChannelId::new("g", 2)
 }
 
-/// What a user calls its conversations: the group, or another user.
+/// The person channel with `other`, or the group channel if `other` is out of range.
 fn channel_of(user: usize, other: usize) -> ChannelId {
     match USERS.get(other) {
         Some(peer) => ChannelId::new(person_channel(USERS[user], peer), 1),
@@ -96,7 +96,7 @@ fn change_list(nodes: &mut Nodes, node: usize, list: List, change: ListChange, u
     assert_eq!(nodes.ask_wait(node, "g", request), Reply::Done);
 }
 
-/// What a user sees of its conversations: read_to, deleted_to and the unread count.
+/// (read_to, deleted_to, unread count) of each visible conversation.
 fn seen(nodes: &mut Nodes, node: usize, user: usize) -> BTreeMap<ChannelId, (u64, u64, u64)> {
     let uid: Name = USERS[user].into();
     let request = Request::Conversations { uid: uid.clone() };
@@ -126,7 +126,7 @@ fn seen(nodes: &mut Nodes, node: usize, user: usize) -> BTreeMap<ChannelId, (u64
     found
 }
 
-/// What the leader of the channel has in memory for a user.
+/// The summary that the channel's leader has cached for a user.
 fn known(nodes: &mut Nodes, node: usize, user: usize, channel: &ChannelId) -> Option<Summary> {
     let Reply::Homes(homes) = nodes.ask_wait(node, "", Request::Homes) else { panic!("no homes") };
     let home = homes[usize::from(nodes.slot_of(&channel.id).0)]?;

@@ -1,5 +1,5 @@
-//! Whoever is lost to whom, and for how long: no session gets a message after it missed one. It ends
-//! instead, and its client comes again and reads (G8).
+//! Under any partition, a session never receives a message after missing one. It is closed instead,
+//! so that its client reconnects and syncs (G8).
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use crate::nodes::{Client, Nodes};
 use jindou_core::id::{ChannelId, SlotId};
 use proptest::prelude::*;
 
-/// Every slot has its replicas on the first so many nodes.
+/// The first `REPLICAS` nodes replicate every Raft group.
 const REPLICAS: usize = 3;
 const NODES: usize = 4;
 const SLOTS: u16 = 4;
@@ -48,7 +48,8 @@ struct Story {
 }
 
 impl Story {
-    /// `is_bulk`: the small group is delivered like a large one, over links with a window of one parcel.
+    /// `is_bulk`: the small group is delivered like a large one, over links with a window of one
+    /// delivery batch.
     fn new(is_bulk: bool) -> Self {
         let mut nodes = Nodes::with(&[2, 1, 2, 1], REPLICAS, SLOTS, |all| {
             if is_bulk {
@@ -66,7 +67,7 @@ impl Story {
         Self { nodes, writers, readers, seen: vec![BTreeSet::new(); NODES], killed: None, count: 0 }
     }
 
-    /// Whether a node can have a lease: it reaches most replicas.
+    /// Whether a node reaches a majority of replicas and can hold a lease.
     fn has_majority(&self, node: usize) -> bool {
         let reaches =
             |other: &usize| self.killed != Some(*other) && self.nodes.is_heard(node, *other);
@@ -77,7 +78,7 @@ impl Story {
         (0..REPLICAS).any(|node| self.has_majority(node))
     }
 
-    /// Who has lost the majority leads no more.
+    /// Replaces leaders that have lost their majority.
     fn elect(&mut self) {
         for (slot, leader) in self.nodes.leaders.clone() {
             let next = (0..REPLICAS).find(|node| self.has_majority(*node)).expect("a majority");
@@ -175,7 +176,7 @@ proptest! {
     }
 }
 
-/// What could not be delivered to others comes again from the next leader, with all that came later.
+/// The next leader redelivers everything since the first message that another client missed.
 #[test]
 fn who_has_everything_stays_when_another_leads() {
     let mut story = Story::new(false);
@@ -191,7 +192,8 @@ fn who_has_everything_stays_when_another_leads() {
     }
 }
 
-/// The leader that could not deliver is gone, and the next one has started since the message was stored.
+/// The leader fails before delivering, and its successor has restarted since the message was
+/// stored.
 #[test]
 fn g8_what_a_leader_forgot_when_it_ran_anew_is_delivered() {
     play([
@@ -204,7 +206,8 @@ fn g8_what_a_leader_forgot_when_it_ran_anew_is_delivered() {
     ]);
 }
 
-/// The leader kept it as long as its recipient's home was out of reach, and is gone.
+/// The leader retains a message while the recipient's presence owner is unreachable, and then
+/// fails.
 #[test]
 fn g8_what_could_not_be_delivered_for_long_is_delivered_by_the_next_leader() {
     play([

@@ -1,4 +1,4 @@
-//! Stories of what several nodes could lose, double or hold up, and do not.
+//! Partitions and node failures must not lose, duplicate or block messages.
 
 use crate::nodes::{Client, Nodes};
 use jindou_core::{
@@ -12,7 +12,7 @@ fn seqs(recvs: &[(String, u64)]) -> Vec<u64> {
     recvs.iter().map(|(_, seq)| *seq).collect()
 }
 
-/// Ann and Kim, and a group of both whose leader does not reach Kim's.
+/// Ann and Kim in a group channel whose leader cannot reach Kim's presence owner.
 fn cut_off() -> (Nodes, Client, Client, String) {
     let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
     let (ann, kim) = (nodes.connect(2, "ann"), nodes.connect(3, "kim"));
@@ -26,8 +26,8 @@ fn cut_off() -> (Nodes, Client, Client, String) {
     (nodes, ann, kim, group)
 }
 
-/// What waits for the sessions of a node that is gone goes to the next home, and there to nobody
-/// who logged in since and has newer ones.
+/// Messages pending for a dead node's sessions move to the next presence owner. They must not reach
+/// a later session that already has newer messages.
 #[test]
 fn who_comes_back_elsewhere_gets_nothing_older_than_what_it_has() {
     for same in [false, true] {
@@ -45,7 +45,7 @@ fn who_comes_back_elsewhere_gets_nothing_older_than_what_it_has() {
         assert_eq!(seqs(&nodes.listen(kim).1), [1]);
         nodes.kill(3);
         nodes.send_wait(ann, &group, 2, "2");
-        // As far apart as clocks may be.
+        // The maximum clock skew.
         nodes.tick(1_010);
         let kim = nodes.connect(2, "kim");
         nodes.send_wait(ann, &group, 2, "3");
@@ -58,12 +58,13 @@ fn who_comes_back_elsewhere_gets_nothing_older_than_what_it_has() {
     }
 }
 
-/// What an old leader brings after newer ones of the next leader is not pushed out of order: the
-/// session ends, and its client comes again and reads (G6, G8).
+/// A push from an old leader that arrives after newer ones closes the session instead of being
+/// delivered out of order. The client then reconnects and syncs (G6, G8).
 #[test]
 fn a_push_that_comes_too_late_ends_the_session() {
     let (mut nodes, ann, kim, group) = cut_off();
-    // The next leader forgets the first message in a restart, and the first release is not reminded.
+    // The next leader loses the first message in a restart, and a first-release node is not sent it
+    // again.
     nodes.send_wait(ann, &group, 2, "1");
     nodes.first_release.insert(2);
     nodes.set(2, |_| {});
@@ -82,7 +83,7 @@ fn a_push_that_comes_too_late_ends_the_session() {
     nodes.advance(100);
     assert_eq!(nodes.listen(kim).1, []);
     assert!(nodes.closed.contains(&kim));
-    // Nothing came too late for these.
+    // These sessions saw no reordering.
     assert!(!nodes.closed.contains(&ann) && !nodes.closed.contains(&tablet));
 }
 
@@ -104,7 +105,7 @@ fn sessions_stay_when_a_leader_is_refused_beside_a_node_of_the_first_release() {
     assert!(!nodes.closed.contains(&kim));
 }
 
-/// The next leader delivers what the last one could not: also a large message, and what came before it (G8).
+/// The next leader redelivers a large message and its predecessor (G8).
 #[test]
 fn a_large_message_and_the_one_before_it_outlive_their_leader() {
     let (mut nodes, ann, kim, group) = cut_off();
@@ -117,8 +118,8 @@ fn a_large_message_and_the_one_before_it_outlive_their_leader() {
     assert_eq!(seqs(&nodes.listen(kim).1), [1, 2]);
 }
 
-/// A node that others took for dead does not know it when it saw only short gaps itself. Homes that
-/// were without it, and moved on, tell it: its sessions missed what was pushed (G8).
+/// A node that saw only short outages does not know that others declared it dead. Presence owners
+/// that continued without it must report the pushes that its sessions missed (G8).
 #[test]
 fn who_was_dead_for_others_ends_the_sessions_that_missed_something() {
     for moves_on in [false, true] {
@@ -133,7 +134,7 @@ fn who_was_dead_for_others_ends_the_sessions_that_missed_something() {
             nodes.bury(other, 3);
         }
         nodes.run();
-        // The home knows which sessions it had; the next one knows of none.
+        // The current presence owner knows the affected sessions; its successor does not.
         nodes.send_wait(ann, "kim", 1, "1");
         if moves_on {
             nodes.lead(home, 1);
@@ -148,11 +149,12 @@ fn who_was_dead_for_others_ends_the_sessions_that_missed_something() {
     }
 }
 
-/// The home that let a message go by is not reached any more, and the next one knows nothing of it.
+/// The presence owner that skipped a push stays unreachable, and its successor does not know of the
+/// push.
 #[test]
 fn a_session_whose_home_can_not_say_what_went_by_ends_before_there_is_a_gap() {
-    // Of the second its node has never heard: that one led while it was out of reach already. One of
-    // the others may run the first release, which passes nothing on.
+    // With `first == 1`, the session's node never learns of that owner, which was elected while
+    // unreachable. One other node may run the first release, which relays nothing.
     for (first, old) in [(0, None), (1, None), (0, Some(2)), (1, Some(1)), (0, Some(0))] {
         let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
         if let Some(old) = old {
@@ -179,8 +181,8 @@ fn a_session_whose_home_can_not_say_what_went_by_ends_before_there_is_a_gap() {
     }
 }
 
-/// A home that is gone took nobody for dead, however long it takes until another leads, and however
-/// often another has to: whoever is connected elsewhere stays, and misses nothing.
+/// A dead presence owner has skipped no pushes. Sessions on other nodes stay open and miss nothing,
+/// however slow or frequent the elections are.
 #[test]
 fn sessions_stay_when_a_node_dies_and_elections_take_long() {
     for is_back in [false, true] {
@@ -209,8 +211,8 @@ fn sessions_stay_when_a_node_dies_and_elections_take_long() {
     }
 }
 
-/// A home that does not reach a node lets messages go by there. Another node that does tells it: the
-/// sessions of that home end at once, and no others, then or later (G8).
+/// A presence owner skips pushes to an unreachable node, and a third node relays that fact. Only
+/// that owner's sessions are closed, immediately (G8).
 #[test]
 fn who_misses_something_is_told_by_whoever_reaches_it() {
     let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
@@ -229,11 +231,11 @@ fn who_misses_something_is_told_by_whoever_reaches_it() {
     assert!(!nodes.closed.contains(&kim) && !nodes.closed.contains(&lou));
 }
 
-/// A new home serves without the sessions that it has not heard of. Until these have ended, a message is not
-/// delivered: the next home hears of them, and gives it to them before later ones (G8).
+/// A new presence owner serves before all sessions are announced. Until those sessions are closed,
+/// a message counts as undelivered, so the next owner pushes it to them in order (G8).
 #[test]
 fn what_a_home_delivers_before_it_knows_all_sessions_comes_again_from_the_next() {
-    // The group's leader may be that home itself.
+    // The channel's leader may also be that presence owner.
     for leader in [0, 2] {
         let (mut nodes, ann, kim, group) = cut_off();
         let home = nodes.slot_of("kim");
@@ -254,7 +256,8 @@ fn what_a_home_delivers_before_it_knows_all_sessions_comes_again_from_the_next()
     }
 }
 
-/// A node can be removed while it runs and has sessions. Then it is not dead, and never comes back.
+/// A node can be removed while it is running with sessions. It is then never declared dead and
+/// never returns.
 #[test]
 fn nothing_waits_for_a_node_that_was_removed() {
     let (mut nodes, ann, _kim, group) = cut_off();
@@ -268,7 +271,8 @@ fn nothing_waits_for_a_node_that_was_removed() {
     assert!((0..3).all(|node| nodes.is_idle(node)));
 }
 
-/// A node that was alone led nobody since: when it is back, it ends no session that others served.
+/// An isolated node served nothing, so on its return it must not close sessions that others have
+/// served.
 #[test]
 fn sessions_stay_when_the_node_comes_back_that_was_their_home() {
     let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
@@ -291,8 +295,8 @@ fn sessions_stay_when_the_node_comes_back_that_was_their_home() {
     assert!(!nodes.closed.contains(&kim));
 }
 
-/// Whoever logs in when its node has died gets nothing that was committed before: after newer messages
-/// it would come too late, and end the session.
+/// Redelivery skips sessions that logged in after the commit. The message would arrive after newer
+/// ones and close them.
 #[test]
 fn who_logs_in_stays_when_the_next_leader_delivers_again() {
     let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
@@ -305,7 +309,7 @@ fn who_logs_in_stays_when_the_next_leader_delivers_again() {
     }
     nodes.lead(nodes.slot_of(&group), 0);
     nodes.advance(1_000);
-    // Bob does not get it yet: so it is not delivered.
+    // Bob is unreachable, so the message stays undelivered.
     nodes.cut(1, 2);
     nodes.send_wait(ann, &group, 2, "1");
     nodes.advance(200);
@@ -319,7 +323,7 @@ fn who_logs_in_stays_when_the_next_leader_delivers_again() {
     assert!(!nodes.closed.contains(&kim));
 }
 
-/// Replicas with different windows forget the same sends: the leader's window counts (G3, G16).
+/// Replicas evict the same records, because they all use the leader's window (G3, G16).
 #[test]
 fn replicas_with_different_dedupe_windows_stay_equal() {
     let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
@@ -337,11 +341,11 @@ fn replicas_with_different_dedupe_windows_stay_equal() {
     }
     nodes.advance(1_000);
     assert!(nodes.replicas_agree());
-    // The second leader has forgotten all three, the first and the third nothing.
+    // The second leader evicted all three records; the other leaders evicted none.
     assert!(nodes.stored(&channel).len() > 3);
 }
 
-/// What no frame can carry is refused, and harms no other message of its slot (G17).
+/// A request that exceeds the link frame size is rejected without affecting its Raft group (G17).
 #[test]
 fn a_request_too_large_for_the_log_is_refused() {
     let mut nodes = Nodes::new(&[2, 1, 3, 2], 3, 8);
@@ -365,8 +369,8 @@ fn a_request_too_large_for_the_log_is_refused() {
     assert!(matches!(reply, Reply::Sent { seq: 1, .. }), "{reply:?}");
 }
 
-/// The first message of a channel is acknowledged when its people have a conversation, also when the
-/// channel's leader changes before they have (G7).
+/// A channel's first message is acknowledged only once its conversations exist, even across a
+/// failover (G7).
 #[test]
 fn a_first_message_is_acknowledged_when_its_conversations_are_there() {
     let mut nodes = Nodes::new(&[1, 1, 1], 3, 8);
@@ -395,7 +399,7 @@ fn a_first_message_is_acknowledged_when_its_conversations_are_there() {
     assert_eq!(rows.len(), 1);
 }
 
-/// A slot that nobody leads bounds what waits for it, and holds up no other (G12, G18).
+/// A leaderless Raft group has a limited backlog and does not block other groups (G12, G18).
 #[test]
 fn a_slot_without_a_leader_holds_up_no_other() {
     let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
@@ -419,12 +423,12 @@ fn a_slot_without_a_leader_holds_up_no_other() {
     assert_eq!(nodes.send_wait(ann, &group, 2, "last"), (1, 70_001));
     nodes.lead(nodes.slot_of("kim"), 2);
     nodes.advance(2_000);
-    // It could not have all: it comes again and reads.
+    // The backlog overflowed, so the client must reconnect and sync.
     assert!(nodes.closed.contains(&kim));
 }
 
-/// The last nodes of a cluster that stops have no majority: what waits for one is answered, and they
-/// end with the others.
+/// The last nodes in a cluster shutdown have no quorum. They must fail pending requests and exit
+/// too.
 #[test]
 fn a_node_that_drains_alone_waits_for_nobody() {
     let mut nodes = Nodes::new(&[2, 1, 1], 3, 8);
@@ -444,8 +448,8 @@ fn a_node_that_drains_alone_waits_for_nobody() {
     assert!(nodes.is_idle(0));
 }
 
-/// A change of a user's flags is answered when the user's sessions know of it, on whatever node they
-/// are: the next SEND goes by the new flags (G7).
+/// A change to a user's flags is acknowledged once all the user's sessions have it, so it applies
+/// to the next SEND (G7).
 #[test]
 fn a_send_ban_is_answered_when_the_sessions_know_of_it() {
     let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
@@ -468,7 +472,8 @@ fn a_send_ban_is_answered_when_the_sessions_know_of_it() {
     }
 }
 
-/// What has no receipt goes to the next home again. It must be no more than a session remembers.
+/// Unacknowledged deliveries are resent to the next presence owner. They must fit in a session's
+/// deduplication window.
 #[test]
 fn g8_a_home_that_moves_in_a_flood_doubles_no_message_without_a_seq() {
     let mut nodes = Nodes::new(&[1, 1, 1], 3, 8);

@@ -1,5 +1,5 @@
-//! Whatever links fail and leaders move in between: sends keep their order and are stored once
-//! (G4, G6), and everybody who is online gets everything in order (G8, G11).
+//! Under arbitrary link failures and leader changes, sends are stored once and in order (G4, G6),
+//! and online clients receive every message in order (G8, G11).
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,13 @@ const NAMES: [&str; 4] = ["ann", "bob", "eve", "kim"];
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// Somebody writes so many messages to the group, or to somebody.
+    /// A user sends `count` messages to the group or to a user.
     Send {
         from: usize,
         to: usize,
         count: usize,
     },
-    /// A slot gets another leader.
+    /// A Raft group changes its leader.
     Lead {
         slot: u16,
         node: usize,
@@ -33,7 +33,7 @@ enum Op {
         a: usize,
         b: usize,
     },
-    /// Some turns, in which each link carries so many messages.
+    /// `count` turns, in each of which every link carries `deliver` envelopes.
     Turns {
         count: usize,
         deliver: usize,
@@ -59,7 +59,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// What each client wrote, and heard.
+/// Records each client's sends and receipts.
 struct Story {
     nodes: Nodes,
     clients: Vec<Client>,
@@ -127,7 +127,7 @@ impl Story {
             Op::Hold => self.nodes.hold_commits = true,
             Op::Release => self.nodes.release_commits(),
         }
-        // No link is down for so long that homes stop waiting for it.
+        // Heal links before presence owners stop waiting for them.
         for ((a, b), since) in self.cuts.clone() {
             if since + 700 < self.elapsed_ms {
                 self.nodes.heal(a, b);

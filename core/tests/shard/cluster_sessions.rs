@@ -1,4 +1,4 @@
-//! Stories of several nodes: sessions, and the homes that know of them.
+//! Sessions and presence in a cluster.
 
 use crate::nodes::Nodes;
 use jindou_core::{
@@ -8,7 +8,7 @@ use jindou_core::{
     request::{Reply, Request, Target},
 };
 
-/// Three replicas of different size, and a node without any.
+/// Three replicas with different shard counts, and a node without replicas.
 fn four() -> Nodes {
     Nodes::new(&[2, 1, 3, 2], 3, 8)
 }
@@ -54,7 +54,7 @@ fn one_device_has_one_session_in_the_cluster() {
     nodes.run();
     assert!(nodes.closed.contains(&old));
     assert!(!nodes.closed.contains(&other) && !nodes.closed.contains(&new));
-    // The word that ends it is lost with the link, and comes again.
+    // The kick is lost with the link and then retransmitted.
     let home = nodes.leaders[&nodes.slot_of("ann")];
     let away = (home + 1) % 3;
     let far = nodes.connect_as(away, "ann", "watch");
@@ -80,7 +80,7 @@ fn a_login_waits_for_a_home() {
     assert_eq!(nodes.heard(ann)[0]["result"]["reasonCode"], 1);
 }
 
-/// Before the time of a question to another slot is over, too.
+/// The login timeout applies even though the request timeout is longer.
 #[test]
 fn a_login_without_a_home_is_answered_when_its_time_is_over() {
     let mut nodes = four();
@@ -137,7 +137,8 @@ fn clients_of_a_node_that_drains_go_when_they_wait_for_nothing() {
     assert!(nodes.is_idle(1));
 }
 
-/// However late a home hears of the message, also in the same step as of the session.
+/// This holds however late the message reaches the presence owner, even in the same step as the
+/// login.
 #[test]
 fn who_connects_after_an_answer_is_not_pushed_what_came_before() {
     let mut nodes = Nodes::new(&[1, 1], 2, 8);
@@ -153,7 +154,7 @@ fn who_connects_after_an_answer_is_not_pushed_what_came_before() {
     nodes.group("g", &members);
     nodes.send_wait(ann, "g", 2, "first");
     for (turns, name) in names.iter().enumerate() {
-        // What a login needs is in memory now: it takes one step.
+        // Warm the cache, so that the next login takes one step.
         nodes.connect(1, name);
         nodes.send(ann, "g", 2, name);
         while nodes.listen(ann).0.is_empty() {
@@ -174,7 +175,6 @@ fn quit_of_ann() -> Request {
     Request::QuitDevices { uid: "ann".into(), device_flags: vec![0] }
 }
 
-/// Whoever hears the answer finds nobody there any more.
 #[test]
 fn sessions_end_before_the_call_that_ends_them_is_answered() {
     let (uid, token) = ("ann".into(), "t".to_owned());
@@ -204,8 +204,8 @@ fn sessions_end_before_the_call_that_ends_them_is_answered() {
     assert!(nodes.closed.contains(&old));
 }
 
-/// A user, and a group in the same slot with a member whose slot nobody leads: what has to be told there
-/// waits.
+/// Returns a write in Ann's Raft group that will block, because it adds a member whose Raft group
+/// has no leader.
 fn ann_and_a_group_with_an_unreachable_member() -> (Nodes, Request) {
     let mut nodes = Nodes::new(&[1, 1, 1, 1], 3, 8);
     let home = nodes.slot_of("ann");
@@ -225,8 +225,8 @@ fn ann_and_a_group_with_an_unreachable_member() -> (Nodes, Request) {
     (nodes, Request::WriteChannel { channel, info: None, reset: false, members })
 }
 
-/// The device's sessions end though the leader that has made the change is not heard any more, and the next
-/// one, which hears of them in time, hands over before it can answer.
+/// The sessions are closed even though the committing leader becomes unreachable, and its
+/// successor, which learns of them in time, transfers leadership before it can reply.
 #[test]
 fn a_device_that_has_quit_is_gone_when_its_leader_resigns() {
     let (mut nodes, joins) = ann_and_a_group_with_an_unreachable_member();
@@ -260,7 +260,7 @@ fn a_send_ban_does_not_wait_for_slots_that_others_of_its_entry_wait_for() {
         reset: false,
         members: Vec::new(),
     };
-    // While the first entry is under way, all that comes gathers for the next.
+    // While the first entry is in flight, later commands are batched into the next.
     nodes.hold_commits = true;
     let asked = [ban(false), joins, ban(true)].map(|request| {
         let token = nodes.ask(3, Target::Slot(home), request);
@@ -303,7 +303,7 @@ fn who_left_while_the_link_was_down_is_told_to_be_gone() {
     }
     let home = nodes.slot_of("kim");
     nodes.lead(home, 0);
-    // The look of a new leader is over.
+    // Wait until the new leader's presence reconciliation has finished.
     nodes.advance(35_000);
     let kim = nodes.connect(2, "kim");
     nodes.run();

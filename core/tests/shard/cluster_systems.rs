@@ -1,4 +1,4 @@
-//! System accounts on several nodes: a change that is answered is in effect everywhere.
+//! System accounts in a cluster: an acknowledged change is in effect on every node.
 
 use crate::nodes::Nodes;
 use jindou_core::{
@@ -74,7 +74,7 @@ fn a_node_that_does_not_hear_of_a_change_keeps_it_from_being_answered_until_it_i
     nodes.cut(0, 3);
     assert_eq!(change(&mut nodes, 0, true, &["boss"]), None, "node 3 may not know");
     nodes.advance(1_600);
-    // It is dead to the leader; when it is back it hears of it at once.
+    // The leader has declared the node dead, and updates it as soon as it returns.
     nodes.heal_all();
     nodes.run();
     assert_eq!(change(&mut nodes, 0, true, &["boss"]), Some(Reply::Done));

@@ -1,5 +1,4 @@
-//! Devices with positions of their own in the commands of their user's channels, on several nodes: none misses
-//! what another has got, and none gets anything twice.
+//! Per-device command message cursors in a cluster: each device gets every message exactly once.
 
 use crate::nodes::Nodes;
 use jindou_core::{
@@ -11,7 +10,7 @@ use jindou_core::{
     request::{ApiSend, Reply, Request},
 };
 
-/// How many devices of a user have positions of their own.
+/// The limit on a user's devices with their own cursors.
 const DEVICES_MAX: usize = 16;
 
 fn three() -> Nodes {
@@ -20,7 +19,7 @@ fn three() -> Nodes {
     nodes
 }
 
-/// A back end's command to a group; gives its seq.
+/// Sends a backend command message to a group channel and returns its seq.
 fn command(nodes: &mut Nodes, group: &str, from: &str) -> u64 {
     command_to(nodes, &ChannelId::new(format!("{group}____cmd"), 2), from)
 }
@@ -49,7 +48,7 @@ fn change(nodes: &mut Nodes, node: usize, device: &str, action: DeviceAction) ->
     nodes.ask_wait(node, "bob", Request::ChangeDevice(change))
 }
 
-/// What a device of bob fetches, as `channel seq`.
+/// Fetches for one of Bob's devices. Returns each message as `channel seq`.
 fn fetch(nodes: &mut Nodes, node: usize, device: &str) -> Vec<String> {
     let request = Request::CommandPositions { uid: "bob".into(), device_id: device.into() };
     let mut reply = nodes.ask_wait(node, "bob", request.clone());
@@ -82,7 +81,7 @@ fn fetch_and_take(nodes: &mut Nodes, device: &str) -> Vec<String> {
     fetched
 }
 
-/// Where bob stands for those who name no device.
+/// Bob's user-level cursors, which apply to callers that name no device.
 fn of_user(nodes: &mut Nodes) -> Vec<u64> {
     let reply = nodes.ask_wait(2, "bob", Request::CommandConversations { uid: "bob".into() });
     let Reply::Conversations(rows) = reply else { panic!("{reply:?}") };
@@ -104,7 +103,7 @@ fn each_device_gets_every_command_once() {
     assert_eq!(fetch(&mut nodes, 0, "phone"), ["g 1", "g 2"]);
     assert_eq!(fetch(&mut nodes, 1, "phone"), ["g 1", "g 2"], "nothing is acknowledged yet");
     take(&mut nodes, 2, "phone");
-    // Channels that begin later, and whose first commands one device has got before the other asks.
+    // A channel created later, whose first messages one device fetches before the other.
     nodes.group("h", &["ann", "bob"]);
     command(&mut nodes, "h", "ann");
     assert_eq!(fetch_and_take(&mut nodes, "phone"), ["h 1"]);
@@ -133,7 +132,8 @@ fn a_device_that_comes_anew_begins_where_the_others_are() {
     assert_eq!(fetch_and_take(&mut nodes, "phone"), ["g 3"]);
     assert_eq!(of_user(&mut nodes), [3]);
     assert_eq!(fetch_and_take(&mut nodes, "desktop"), [""; 0]);
-    // A slave's RECVACK is not the user's: what has rung there does not ring on the next device either.
+    // A slave's RECVACK does not advance the user's cursor, but a new device still skips that
+    // message.
     let phone = nodes.connect_as(1, "bob", "phone");
     command(&mut nodes, "g", "ann");
     assert_eq!(nodes.listen(phone).1.len(), 1);
@@ -157,7 +157,8 @@ fn what_was_pushed_to_a_device_is_not_fetched_by_it() {
         nodes.listen(phone);
         nodes.run();
     }
-    // What came before it was online is still to be fetched, wherever a master device has put its user.
+    // Messages from before the login remain fetchable, even if a master device advances the user's
+    // cursor.
     let (uid, channel) = ("bob".into(), ChannelId::new("g____cmd", 2));
     let ack = Request::AckCommand { uid, channel, seq: 4 };
     assert_eq!(nodes.ask_wait(2, "bob", ack), Reply::Done);
@@ -250,7 +251,7 @@ fn the_devices_that_asked_last_are_kept() {
     }
     command(&mut nodes, "g", "ann");
     assert_eq!(fetch_and_take(&mut nodes, "d0"), ["g 1"]);
-    // It takes the place of d1, which has not asked for longest and begins anew.
+    // This evicts d1, the least recently used device, which then registers as new.
     assert_eq!(fetch_and_take(&mut nodes, &names[DEVICES_MAX]), [""; 0]);
     assert_eq!(fetch_and_take(&mut nodes, "d3"), ["g 1"]);
     assert_eq!(fetch_and_take(&mut nodes, "d1"), [""; 0]);

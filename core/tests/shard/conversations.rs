@@ -1,4 +1,4 @@
-//! G10: a reference model of conversations beside the real shards, after every operation.
+//! G10: compares conversations with a reference model after every operation.
 
 use std::collections::BTreeMap;
 

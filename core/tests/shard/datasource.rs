@@ -1,4 +1,4 @@
-//! Stories of system accounts that a datasource knows (docs/http-api.md#datasource).
+//! System accounts supplied by a datasource (docs/http-api.md#datasource).
 
 use crate::world::{Client, World};
 use jindou_core::settings::Settings;
@@ -17,7 +17,7 @@ fn world() -> (World, Client, Client) {
     (world, ann, boss)
 }
 
-/// The reasons of the SENDACKs since the last time.
+/// The reason codes of the SENDACKs since the last call.
 fn acked(world: &mut World, client: Client) -> Vec<u64> {
     let heard = world.heard(client);
     let acks = heard.iter().filter_map(|frame| frame["result"]["reasonCode"].as_u64());

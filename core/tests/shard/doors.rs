@@ -1,4 +1,4 @@
-//! Stories of who is turned away, and how: what they hear, what the log hears, what is kept.
+//! Rejected clients, closed connections and rate limits: responses, log lines and stored state.
 
 use crate::world::{Client, World};
 use jindou_core::{
@@ -12,7 +12,7 @@ use jindou_core::{
     },
 };
 
-/// A WebSocket behind its upgrade.
+/// An upgraded WebSocket connection.
 fn upgraded(world: &mut World) -> Client {
     let client = world.open_at(Port::Ws, "10.0.0.1:9");
     let mut request = Vec::new();
@@ -32,7 +32,7 @@ fn say_text(world: &mut World, client: Client, text: &str) {
     world.run();
 }
 
-/// The code of the close frame that came last.
+/// The code of the final close frame.
 fn close_code(world: &mut World, client: Client) -> u16 {
     assert!(world.is_closed(client));
     let bytes = world.heard_bytes(client);
@@ -59,7 +59,7 @@ fn a_websocket_that_the_server_ends_is_told_why() {
     world.heard_bytes(idle);
     world.advance(200_000);
     assert_eq!(close_code(&mut world, idle), 1001);
-    // Who closes gets the answer, and no frame after it.
+    // A client's close frame is echoed, and nothing follows it.
     let gone = upgraded(&mut world);
     world.say_bytes(gone, &[0x88, 0x82, 0, 0, 0, 0, 3, 0xe8]);
     world.run();
@@ -82,7 +82,7 @@ fn a_websocket_that_is_silent_is_used_so_that_gateways_leave_it_open() {
     assert_eq!(world.heard_bytes(ann), [0; 0]);
     world.advance(5_000);
     assert_eq!(world.heard_bytes(ann), PING);
-    // A browser answers for a page that sleeps, too: only Bob's page says something.
+    // A browser sends pongs even for a suspended page. Only Bob's page is active.
     for _ in 0..3 {
         world.say_bytes(ann, &[0x8a, 0x80, 1, 2, 3, 4]);
         say_text(&mut world, bob, r#"{"method":"ping","id":2}"#);
@@ -132,7 +132,7 @@ fn a_send_larger_than_a_frame_is_answered_before_its_connection_ends() {
     world.say_bytes(client, &connect);
     world.run();
     world.heard_bytes(client);
-    // SEND of 2 MiB: its head, setting and number are there.
+    // The start of a 2 MiB SEND: header, setting and client seq.
     world.say_bytes(client, &[0x30, 0x80, 0x80, 0x80, 0x01, 0, 0, 0, 0, 7]);
     world.run();
     let bytes = world.heard_bytes(client);
@@ -258,7 +258,7 @@ fn the_log_says_once_who_was_refused_and_why_and_shows_no_token() {
     );
 }
 
-/// How many of twenty sends at once get through, and what the others hear.
+/// Sends a burst of twenty and returns how many were accepted. The others must be rate limited.
 fn passing(world: &mut World, client: Client, to: (&str, u8), name: &str) -> usize {
     let codes = (0..20).map(|n| world.send_wait(client, to.0, to.1, &format!("{name}-{n}")).0);
     let codes: Vec<u64> = codes.collect();

@@ -1,5 +1,4 @@
-//! What encrypted connections send in one turn is checked together, and what they get is sealed together:
-//! each by its own key.
+//! Batched verification and encryption must use each connection's own key.
 
 use crate::world::{Client, World};
 use jindou_core::{
@@ -18,7 +17,7 @@ use proptest::prelude::*;
 
 const WEBSOCKET_KEY: &str = "dGhlIHNhbXBsZSBub25jZQ==";
 
-/// What a SEND looks like.
+/// The defect injected into a SEND.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Good,
@@ -44,7 +43,6 @@ struct Received {
     payload: Vec<u8>,
 }
 
-/// A client that speaks binary frames.
 struct Person {
     client: Client,
     port: Port,
@@ -151,7 +149,7 @@ impl Person {
     }
 }
 
-/// Members of one kind follow each other, and those of another come between them.
+/// Interleaves runs of TCP and WebSocket members.
 #[test]
 fn each_member_of_a_group_gets_a_message_by_its_own_key() {
     let uids: Vec<String> = ('a'..='z').map(String::from).collect();
@@ -162,7 +160,7 @@ fn each_member_of_a_group_gets_a_message_by_its_own_key() {
         .zip(&uids)
         .map(|(place, uid)| Person::connect(&mut world, uid, port(place)))
         .collect();
-    // The head of a WebSocket message has two sizes.
+    // Covers both WebSocket header sizes.
     let texts = [1, 100, 1_000].map(|size| "x".repeat(size));
     for text in &texts {
         let send = ApiSend {
@@ -214,7 +212,7 @@ proptest! {
         for (place, sender) in senders.iter_mut().enumerate() {
             sender.listen(&mut world);
             let its = || (1_u32..).zip(&sends).filter(|(_, (sender, ..))| *sender == place);
-            // What is refused is answered before what is stored, each in its order.
+            // Rejections are acknowledged before stored messages, each in send order.
             let answers = |is_good: bool| {
                 its().map(|(seq, (_, _, fate))| (seq, fate.answer()))
                     .filter(move |(_, answer)| (*answer == Code::Success) == is_good)

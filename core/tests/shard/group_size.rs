@@ -1,7 +1,7 @@
-//! What a message to a group writes: the same bytes whatever the group's size, though every member's
-//! unread count is exact (G10).
+//! A group message writes the same number of bytes for any group size, while every member's unread
+//! count stays exact (G10).
 //!
-//! `cargo test -p jindou-core --test shard group_size -- --nocapture` prints them.
+//! `cargo test -p jindou-core --test shard group_size -- --nocapture` prints the sizes.
 
 use crate::world::World;
 use jindou_core::{
@@ -12,7 +12,7 @@ use jindou_core::{
 
 const MESSAGES: u64 = 1_000;
 
-/// Bytes of log and of rows that [`MESSAGES`] messages to a group of so many members take.
+/// Log and row bytes written for [`MESSAGES`] messages to a group of this size.
 fn written(member_count: usize) -> (usize, usize) {
     let mut world = World::new(1);
     let members: Vec<String> = (0..member_count).map(|n| format!("member-{n}")).collect();
@@ -25,7 +25,7 @@ fn written(member_count: usize) -> (usize, usize) {
         world.send_wait(sender, "g", 2, &format!("{number:04}"));
     }
     let written = (world.written.0 - before.0, world.written.1 - before.1);
-    // Whoever was away has them all unread, by two rows that no message touches.
+    // An offline member's unread count is derived from two rows that no message updates.
     let away = members.last().expect("a member");
     let channel = ChannelId::new("g", 2);
     let row = *world.store.conversations.get(&(away.as_str().into(), channel.clone())).unwrap();

@@ -1,4 +1,4 @@
-//! Stories of hooks that judge what clients send (docs/hooks.md).
+//! Moderation of client sends by hooks (docs/hooks.md).
 
 use crate::{
     nodes::Nodes,
@@ -25,7 +25,7 @@ fn world(hook_open: Kinds) -> (World, Client, Client) {
     (world, ann, bob)
 }
 
-/// (client number, reason, seq) of the answers since the last time.
+/// (client_msg_no, reason, seq) of the SENDACKs since the last call.
 fn acked(world: &mut World, client: Client) -> Vec<(String, u64, u64)> {
     let heard = world.heard(client);
     let ack = |answer: &serde_json::Value| {
@@ -44,7 +44,7 @@ fn change(payload: &'static str) -> Verdict {
     Verdict::Change(payload.as_bytes().into())
 }
 
-/// The contents that came since the last time, in base64.
+/// The base64 payloads received since the last call.
 fn contents(world: &mut World, client: Client) -> Vec<String> {
     let heard = world.heard(client);
     let recvs = heard.iter().filter(|frame| frame["method"] == "recv");
@@ -65,7 +65,7 @@ fn a_hook_lets_pass_changes_and_refuses_what_clients_send() {
     world.judge(0, Verdict::Pass);
     world.judge(0, change("hm"));
     world.judge(0, Verdict::Refuse(77));
-    // No hook can call a success what goes no further.
+    // A hook cannot reject with the success code.
     world.judge(0, Verdict::Refuse(1));
     let wanted = [ack("1", SUCCESS, 1), ack("2", SUCCESS, 2), ack("3", 77, 0), ack("4", BUSY, 0)];
     assert_eq!(acked(&mut world, ann), wanted);
@@ -89,7 +89,7 @@ fn the_sends_of_a_connection_to_a_channel_keep_their_order_and_no_others_wait() 
     }
     assert_eq!(acked(&mut world, ann), [ack("3", SUCCESS, 1)]);
     assert_eq!(acked(&mut world, bob), [ack("4", SUCCESS, 1)]);
-    // Nor does who comes when nobody judges any more overtake those who wait.
+    // A send after hooks are disabled must not overtake pending ones.
     world.set_hooks(false);
     world.send(ann, "g", 2, "6");
     world.run();
@@ -131,7 +131,7 @@ fn what_is_sent_again_is_stored_once_whatever_the_hook_makes_of_it() {
         world.judge(0, verdict);
         assert_eq!(acked(&mut world, again), [ack("1", SUCCESS, 1)]);
     }
-    // Another message under the same number.
+    // A different payload with the same `client_msg_no`.
     world.send_words(again, "g", 2, "1", "AAAA");
     world.run();
     world.judge(0, change("third"));

@@ -1,4 +1,4 @@
-//! Stories of an import: what comes twice, out of order or after a restart changes nothing.
+//! Imports are idempotent under duplicates, reordering and restarts.
 
 use crate::world::World;
 use jindou_core::{
@@ -80,7 +80,7 @@ fn import_members(world: &mut World) {
     assert_eq!(world.ask_wait("g", Request::Import(Box::new(list))), Reply::Done);
 }
 
-/// The group becomes a conversation of ann.
+/// Imports Ann's conversation for the group.
 fn import_conversation(world: &mut World, read_to: u64) {
     let channel = ChannelId::new("g", 2);
     let (deleted_to, created_ms, updated_ms) = (2, 1_000, 2_000);

@@ -1,4 +1,4 @@
-//! Stories of clients that show a JWT: who is asked, what is believed, and for how long.
+//! Client JWT authentication: verification, fallback to registered tokens, and expiry.
 
 use crate::{
     nodes::Nodes,
@@ -10,7 +10,7 @@ use jindou_core::{
     token::{TokenFault, TokenGrant},
 };
 
-/// A JWT by its form.
+/// A string shaped like a JWT.
 const JWT: &str = "eyJhbGciOiJFUzI1NiJ9.e30.c2ln";
 
 fn closed(shard_count: u16) -> World {
@@ -18,7 +18,7 @@ fn closed(shard_count: u16) -> World {
     World::with(Settings { shard_count, slot_count: 8, token_auth, jwt_on, ..Settings::default() })
 }
 
-/// "ann" shows a JWT.
+/// Starts a login as "ann" with a JWT.
 fn show(world: &mut World, device: &str) -> Client {
     let (client, answer) = world.try_connect("ann", device, 0, JWT);
     assert!(answer.is_null(), "{answer}");
@@ -45,7 +45,7 @@ fn a_good_jwt_lets_in_at_its_level_until_it_expires() {
     assert_eq!(world.heard(phone)[0]["result"]["reasonCode"], 1);
     assert_eq!(world.send_wait(phone, "bob", 1, "1").0, 1);
 
-    // A new one of the same device takes the place of the old session.
+    // A new login from the same device replaces the old session.
     world.advance(50_000);
     let renewed = show(&mut world, "phone");
     assert!(!world.is_closed(phone));
@@ -98,7 +98,7 @@ fn what_is_no_good_jwt_may_be_a_token_that_was_stored() {
     assert_eq!(refused, [1, 0], "who was let in was not refused");
 }
 
-/// Nobody knows whether it is good: a refusal would end the tries of a client that is in the right.
+/// An authentication failure would stop a client with a valid token from retrying.
 #[test]
 fn a_jwt_that_cannot_be_checked_now_may_be_shown_again() {
     let mut world = closed(1);
@@ -106,7 +106,7 @@ fn a_jwt_that_cannot_be_checked_now_may_be_shown_again() {
     world.checked(Err(TokenFault::Unchecked));
     assert_eq!(world.heard(client)[0]["error"]["code"], 15);
     assert!(world.is_closed(client));
-    // Nobody ever says.
+    // Verification never completes.
     let client = show(&mut world, "d");
     world.advance(4_500);
     assert_eq!(world.heard(client)[0]["error"]["code"], 15);
@@ -136,7 +136,7 @@ fn a_jwt_is_believed_by_homes_on_other_nodes_that_read_so() {
         nodes.advance(100);
         assert_eq!(nodes.heard(ann)[0]["result"]["reasonCode"], 1);
     }
-    // One of the first release gets nothing that it can't read; the client hears that it may try again.
+    // A first-release node is not sent the request, so the login waits for another leader.
     nodes.first_release.insert(2);
     nodes.set(2, |_| {});
     nodes.lead(nodes.slot_of("ann"), 2);

@@ -1,5 +1,5 @@
-//! What a shard makes of lost leadership and of entries that others have proposed. Found by the
-//! fuzz target `shard`.
+//! Regression tests for leadership loss and entries from other proposers, found by the `shard` fuzz
+//! target.
 
 use crate::world::{Store, World};
 use jindou_core::{
@@ -12,7 +12,7 @@ use jindou_core::{
 };
 use serde_json::json;
 
-/// A peer of ann's whose home is on another shard than their channel.
+/// A user whose presence owner is on a different shard from their channel with Ann.
 fn far_peer(world: &World) -> &'static str {
     let shard = |id: &str| {
         ShardId::of(SlotId::of(id, world.settings.slot_count), world.settings.shard_count)
@@ -32,7 +32,7 @@ fn a_send_at_the_gate_goes_to_the_next_leader_when_its_slot_resigns() {
     let slot = channel.slot(world.settings.slot_count);
     let id = channel.id.clone();
     assert!(matches!(world.ask_wait(&id, Request::LastSeq { channel }), Reply::LastSeq(0)));
-    // The channel is loaded; the peer, who is asked about the sender, is not.
+    // The channel is loaded, but the recipient's rows, which authorization needs, are not.
     world.hold_reads = true;
     world.send(ann, peer, 1, "gated");
     world.run();
@@ -40,7 +40,7 @@ fn a_send_at_the_gate_goes_to_the_next_leader_when_its_slot_resigns() {
     world.lead(slot, false);
     world.run();
     assert!(world.heard(ann).is_empty());
-    // The peer's answer comes too late and changes nothing.
+    // The late lookup result is ignored.
     world.release_reads();
     assert!(world.heard(ann).is_empty());
     world.lead(slot, true);
@@ -110,7 +110,7 @@ fn an_entry_that_needs_many_rows_looks_for_them_once() {
     let mut world = World::new(1);
     let uids: Vec<String> = (0..2_000).map(|n| format!("u{n}")).collect();
     let members: Vec<&str> = uids.iter().map(String::as_str).collect();
-    // Opens a conversation for each, a few hundred in each slot, none of them in memory.
+    // Creates a few hundred conversations per Raft group, for users that are not cached.
     world.group("g", &members);
     world.advance(1_000);
     assert_eq!(world.store.conversations.len(), members.len());
@@ -121,7 +121,7 @@ fn an_entry_whose_rows_are_larger_than_the_cache_is_applied() {
     let settings = Settings { slot_count: 8, cache_size_max: 1_000, ..Settings::default() };
     let mut world = World::with(settings);
     let uids: Vec<String> = (0..200).map(|n| format!("u{n}")).collect();
-    // The store answers one by one: the first rows must still be there when the last comes.
+    // Reads complete one by one, so the first rows must stay pinned until the last arrives.
     world.hold_reads = true;
     let members = uids.iter().map(|uid| Name::from(uid.as_str())).collect();
     let request = Request::WriteChannel {
@@ -133,12 +133,12 @@ fn an_entry_whose_rows_are_larger_than_the_cache_is_applied() {
     let token = world.ask("g", request);
     world.run();
     let reads = (0..10_000).take_while(|_| world.release_read()).count();
-    // Users are read before the entry is proposed, and again if they had to go meanwhile.
+    // Users are read before the proposal, and again if they were evicted in the meantime.
     assert!(reads < 500, "{reads} reads");
     assert!(matches!(world.answer(token), Some(Reply::Done)));
     assert_eq!(world.store.conversations.len(), uids.len());
     world.release_reads();
-    // What was kept for the entry is let go.
+    // The entry's rows are unpinned.
     let Reply::Vars(vars) = world.ask_wait("g", Request::Vars) else { panic!("no counts") };
     assert!(vars.users_cached + vars.channels_cached < 10, "{vars:?}");
 }
@@ -157,7 +157,7 @@ fn rows_that_were_read_before_a_snapshot_are_not_heeded_after_it() {
     world.store.persist(Persist { slot, applied, rows });
     world.install(slot);
     world.release_reads();
-    // The caller waited for a leader that resigned, or heard what the snapshot says.
+    // The request either failed with the leader change or saw the snapshot's state.
     match world.answer(early) {
         Some(Reply::Failed(_)) | Some(Reply::Info(Some(ChannelInfo { ban: true, .. }))) => {}
         other => panic!("{other:?}"),
@@ -178,8 +178,8 @@ fn an_entry_of_before_a_snapshot_is_not_taken_for_one_of_after_it() {
         members: Vec::new(),
     };
     world.hold_reads = true;
-    // Two entries are committed: the first waits for its row, the second behind it; each time all
-    // who wait are told that the slot has no leader.
+    // Two entries are committed: the first waits for its row, and the second queues behind it. Each
+    // snapshot notifies the pending callers that there is no leader.
     for _ in 0..2 {
         let early = world.ask("g", write(true));
         world.run();
@@ -201,12 +201,12 @@ fn a_store_that_fails_to_read_is_asked_again_after_a_while() {
     let ann = world.connect("ann");
     let before = world.read_count;
     world.fail_reads = true;
-    // Of an entry: the channel of the list.
+    // An entry needs to read its channel.
     let members = vec!["bob".into()];
     let channel = ChannelId::new("g", 2);
     let request = Request::WriteChannel { channel, info: None, reset: false, members };
     let token = world.ask("g", request);
-    // Of a send: its channel.
+    // So does a send.
     world.send(ann, "bob", 1, "1");
     world.run();
     world.advance(2_000);
@@ -244,7 +244,7 @@ fn who_left_during_the_login_is_not_online_afterwards() {
         world.hold_reads = true;
         let (ann, answer) = world.try_connect("ann", "d", 0, "");
         assert!(answer.is_null());
-        // Longer than a login may take: the connection ends while its home still reads.
+        // The login times out while the presence owner is still reading.
         world.advance(5_000);
         assert!(world.is_closed(ann));
         world.release_reads();
@@ -300,7 +300,7 @@ fn g8_a_message_is_also_for_those_whom_its_own_entry_removes() {
             change: ListChange::Remove,
             uids: vec!["bob".into()],
         };
-        // While the first entry is under way, all that comes gathers for the next.
+        // While the first entry is in flight, later commands are batched into the next.
         world.hold_commits = true;
         for number in ["1", "2"] {
             world.send(ann, "g", 2, number);
@@ -349,7 +349,8 @@ fn an_entry_that_names_the_last_index_of_all_breaks_nothing() {
     assert_eq!(world.send_wait(ann, "bob", 1, "1").1, 1);
 }
 
-/// A shard without work gives memory back, and reads again what is asked for. To be looked at is no work.
+/// An idle shard releases memory and reloads rows on demand. Metrics requests do not count as
+/// activity.
 #[test]
 fn a_shard_at_rest_keeps_little() {
     let mut world = World::new(1);
@@ -377,8 +378,8 @@ fn a_shard_at_rest_keeps_little() {
     assert_eq!(world.send_wait(ann, "p1", 1, "again").1, 2);
 }
 
-/// Whoever may send to a channel without an id (types 3 and 6) could stop a slot for good: the
-/// stream's rows were looked for in another slot, where the claims of client numbers stand.
+/// Types 3 and 6 accept an empty channel ID. As a stream, such a message would stall its Raft group
+/// permanently, because its key is that of a claim in another group.
 #[test]
 fn a_message_to_a_channel_without_an_id_is_no_stream() {
     for shard_count in [1, 3] {

@@ -1,4 +1,4 @@
-//! The rules of a shard: stories, properties and models. No sockets, no clock, no disk.
+//! Scenario, property and model-based tests of shards, without sockets, clocks or disks.
 
 #![expect(
     clippy::unwrap_used,

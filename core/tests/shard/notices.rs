@@ -1,4 +1,4 @@
-//! Stories of what a node has to tell the receiver of webhooks (decision 0013).
+//! Webhook event queueing and dispatch (decision 0013).
 
 use crate::world::World;
 use jindou_core::{
@@ -17,7 +17,7 @@ fn world(change: impl FnOnce(&mut Settings)) -> World {
     World::with(settings)
 }
 
-/// What was told since the last time, in the words of a test.
+/// The events dispatched since the last call, and a short description of each.
 fn told(world: &mut World) -> (Vec<Dispatch>, Vec<String>) {
     let dispatches = std::mem::take(&mut world.told);
     let words = dispatches.iter().map(|dispatch| match &dispatch.what {
@@ -29,7 +29,7 @@ fn told(world: &mut World) -> (Vec<Dispatch>, Vec<String>) {
         }
         WebhookEvent::Status(item) => {
             let mut parts: Vec<&str> = item.split('-').collect();
-            // The connection's number.
+            // Drop the connection ID.
             parts.remove(3);
             parts.join("-")
         }
@@ -55,7 +55,7 @@ fn a_message_is_told_once_taken_and_its_row_goes() {
     world.send_wait(ann, "g", 2, "2");
     let (dispatches, mut words) = told(&mut world);
     words.sort_unstable();
-    // Without tokens every device is a slave: connected or not, nobody has a master session.
+    // Without tokens every device is a slave, so even connected users have no master session.
     assert_eq!(words, ["notify 1", "notify 2", "offline 1 bob,eve", "offline 2 bob,eve"]);
     assert_eq!(world.store.notices.len(), 2);
     world.write_format(3);
@@ -101,13 +101,13 @@ fn what_was_not_taken_is_told_again_after_a_crash_and_by_the_next_leader() {
     world.lead_all(true);
     world.advance(1_000);
     assert_eq!(told(&mut world).1.len(), 2);
-    // Answers to an earlier leader count for nothing.
+    // Acknowledgements for an earlier leader are ignored.
     take(&mut world, &dispatches);
     world.advance(1_000);
     assert_eq!(world.store.notices.len(), 1);
 }
 
-/// As when it answers every msg.notify with an error.
+/// For example, an endpoint that returns an error for every msg.notify.
 #[test]
 fn a_receiver_that_takes_nothing_holds_up_no_send_and_the_log_says_what_waits() {
     let mut world = world(|settings| {
@@ -253,7 +253,7 @@ fn who_was_online_before_an_upgrade_and_does_not_return_from_the_next_stop_is_to
     assert_eq!(told(&mut world).1, ["ann-0-1-1-1", "bob-0-0-0-0"]);
 }
 
-/// A world in which `ann` has a main device on each of these flags.
+/// A world in which `ann` has a master device for each of these flags.
 fn with_main_devices(flags: &[u8]) -> (World, Vec<crate::world::Client>) {
     let mut world = world(|settings| {
         (settings.tells, settings.tells_status) = (tell::OFFLINE, false);
@@ -381,7 +381,7 @@ fn a_count_of_what_somebody_has_not_read_ends_when_its_main_device_is_there() {
     world.ask_wait("ann", token);
     world.try_connect("ann", "d", 0, "t");
     assert_eq!(known(&mut world, 4), Reply::Unread(None));
-    // Somebody has begun to count before she came.
+    // A count that started before the login is discarded.
     keep(&mut world);
     assert_eq!(known(&mut world, 4), Reply::Unread(None));
 }
@@ -406,7 +406,7 @@ fn plugins_hear_of_messages_though_no_webhook_is_set() {
     let (dispatches, mut words) = told(&mut world);
     words.sort_unstable();
     assert_eq!(words, ["notify 2", "offline 2 bob"]);
-    // What waits for a plugin that is gone goes when nobody wants it any more.
+    // Events queued for a removed plugin are deleted once they have no subscriber.
     world.tell_others(0);
     take(&mut world, &dispatches);
     world.send_wait(ann, "bob", 1, "3");

@@ -1,5 +1,5 @@
-//! Stories of streams over several nodes: what readers and online clients may rely on while leaders
-//! move, die and come back (docs/messages.md#streams).
+//! Stream guarantees for readers and online clients through failovers and restarts
+//! (docs/messages.md#streams).
 
 use crate::nodes::{Client, Nodes};
 use jindou_core::{
@@ -12,7 +12,7 @@ use jindou_core::{
 };
 use serde_json::Value;
 
-/// Three replicas of different size, and a node without any.
+/// Three replicas with different shard counts, and a node without replicas.
 fn four() -> Nodes {
     Nodes::new(&[2, 1, 3, 2], 3, 8)
 }
@@ -71,7 +71,7 @@ fn anchor(nodes: &mut Nodes, channel: &ChannelId) {
     assert!(matches!(reply, Reply::Sent { seq: 1, .. }), "{reply:?}");
 }
 
-/// What readers see of the stream.
+/// Reads the stream.
 fn view(nodes: &mut Nodes, channel: &ChannelId) -> StreamView {
     let streams = vec![StreamKey::new(channel.clone(), "c")];
     let slot = nodes.slot_of(&channel.id);
@@ -85,7 +85,7 @@ fn text(nodes: &mut Nodes, channel: &ChannelId) -> String {
     view(nodes, channel).lanes.first().map_or_else(String::new, |lane| lane.text.clone())
 }
 
-/// The deltas that a client was pushed, in order.
+/// The deltas pushed to a client, in order.
 fn heard(nodes: &mut Nodes, client: Client) -> String {
     let mut text = String::new();
     for object in nodes.heard(client).into_iter().filter(|object| object["method"] == "event") {
@@ -141,7 +141,7 @@ fn an_event_is_also_for_those_whom_its_own_entry_removes() {
         change: ListChange::Remove,
         uids: vec!["kim".into()],
     };
-    // While the first entry is under way, all that comes gathers for the next.
+    // While the first entry is in flight, later commands are batched into the next.
     nodes.hold_commits = true;
     for request in [delta(&group(), "1"), delta(&group(), "2"), removal, delta(&group(), "3")] {
         nodes.ask(3, Target::Id("g".into()), request);
@@ -205,10 +205,10 @@ fn what_a_dead_leader_has_committed_is_pushed_by_the_next() {
     anchor(&mut nodes, &group());
     nodes.ask_wait(3, "g", delta(&group(), "1"));
     let second = nodes.ask(3, Target::Id("g".into()), delta(&group(), "2"));
-    // Deltas wait for others.
+    // Wait out the delta batching delay.
     nodes.tick(5);
     let key = StreamKey::new(group(), "c");
-    // Until it is stored everywhere, and not until its way out of the leader.
+    // Stop once the delta is replicated, before the leader delivers it.
     while nodes.view_at(1, &key).lanes.first().is_none_or(|lane| lane.text != "1 2 ") {
         nodes.turn(1);
     }
@@ -218,7 +218,7 @@ fn what_a_dead_leader_has_committed_is_pushed_by_the_next() {
     assert!(is_done(nodes.answer(second)));
     assert_eq!(heard(&mut nodes, kim), "1 2 ");
     assert_eq!(text(&mut nodes, &group()), "1 2 ");
-    // A back end that has lost its answer asks again: the same, and nothing is pushed.
+    // A backend's retry succeeds without another push.
     assert!(is_done(Some(nodes.ask_wait(0, "g", delta(&group(), "2")))));
     assert_eq!(heard(&mut nodes, kim), "");
     assert_eq!(text(&mut nodes, &group()), "1 2 ");

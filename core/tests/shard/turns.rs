@@ -1,4 +1,4 @@
-//! Whose turn it is: what is large is done in slices, and others are served between them.
+//! Scheduling fairness: large jobs run in slices, and other clients are served between them.
 
 use std::sync::Arc;
 
@@ -81,8 +81,9 @@ fn two_people_chat_while_the_users_of_new_members_are_read() {
     assert!(matches!(world.answer(added), Some(Reply::Done)));
 }
 
-/// Pairs of people chat, "a0" with "b0" and so on, and thousands become members of a group: it has them, and now each
-/// slot has an entry about its users, all committed at once.
+/// Sets up chatting pairs ("a0" with "b0" and so on), then adds thousands of members to a group
+/// channel. On return, every Raft group has just committed an entry that updates its share of those
+/// users.
 fn chat_beside_new_members(
     slot_count: u16,
     pair_count: usize,
@@ -125,7 +126,7 @@ fn two_people_chat_while_thousands_become_members() {
     assert!(matches!(world.answer(added), Some(Reply::Done)));
 }
 
-/// Their slots have entries about many users themselves, some of them among the last.
+/// The senders' Raft groups also have large entries pending, some near the end of the queue.
 #[test]
 fn slots_in_which_somebody_writes_come_before_others_with_new_members() {
     let (mut world, pairs, added) = chat_beside_new_members(64, 5);
@@ -148,11 +149,11 @@ fn people_write_to_a_visitor_whose_rows_are_being_read() {
     let mut world = World::new(1);
     let (guest, channel) = (world.connect("guest"), ChannelId::new("guest", 10));
     world.send_wait(guest, "guest", 10, "1");
-    // As 0.1.0 has left it: a chat that the visitor does not have in its list.
+    // Reproduce the state left by 0.1.0: the visitor has no conversation for the chat.
     let (list, change, uids) = (List::Members, ListChange::Remove, vec!["guest".into()]);
     let request = Request::ChangeList { channel: channel.clone(), list, change, uids };
     world.ask_wait("guest", request);
-    // Until nothing is left to do that would have the visitor read after the start.
+    // Finish any work that would load the visitor after the restart.
     world.advance(3_000);
     world.restart();
     world.ask_wait("guest", Request::LastSeq { channel: channel.clone() });
@@ -226,7 +227,7 @@ fn g6_members_of_a_large_group_get_everything_in_order() {
         let members = large_group(&mut world, 150);
         for number in 1..=40_usize {
             world.send(members[number % 2], "g", 2, &number.to_string());
-            // Some come alone, some together, and some while others are on their way.
+            // Mix single sends, batches, and sends during a fan-out.
             if number % 3 == 0 {
                 world.turn();
             }
@@ -248,7 +249,7 @@ fn new_members_of_one_slot_are_read_together() {
     assert!(world.read_count - before <= 16, "{} reads", world.read_count - before);
 }
 
-/// All slots are asked what is left to do, but not after every event.
+/// Raft groups are polled for pending work periodically, not after every event.
 #[test]
 fn a_shard_looks_once_more_and_sleeps() {
     let mut shard = Shard::new(ShardId(0), Arc::new(Settings::default()), [7; 32]);
@@ -262,7 +263,7 @@ fn a_shard_looks_once_more_and_sleeps() {
     assert_eq!(wake_at(500, None), None);
 }
 
-/// Ids of an earlier run must not come again, and the API is open before a node knows how far they went.
+/// IDs must not repeat after a restart, and the API opens before the node knows which were used.
 #[test]
 fn a_send_of_the_api_waits_until_its_id_can_be_drawn() {
     let settings = Settings { slot_count: 1, shard_count: 1, ..Settings::default() };

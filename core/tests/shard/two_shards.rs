@@ -1,5 +1,5 @@
-//! A change is answered when the other shards of its node know of it. A client's next SEND may be read before what
-//! waits in a ring.
+//! A write is acknowledged only once the node's other shards have applied it, because a client's
+//! next SEND may be read before an envelope that is queued in a ring.
 
 use jindou_core::{
     channel_info::{ChannelInfo, List, ListChange},
@@ -10,17 +10,18 @@ use jindou_core::{
 
 use crate::nodes::Nodes;
 
-/// A lone node and a cluster, whose first node has two shards.
+/// A single node and a cluster. In both, the first node has two shards.
 fn both() -> [Nodes; 2] {
     [Nodes::new(&[2], 1, 8), Nodes::new(&[2, 1, 1], 3, 8)]
 }
 
-/// The shard of the first node that has not this slot.
+/// The first node's shard that does not host this Raft group.
 fn other_than(slot: SlotId) -> ShardId {
     ShardId(1 - ShardId::of(slot, 2).0)
 }
 
-/// Asks the first node for a change of a slot while its other shard stands still, and then lets that go on.
+/// Submits a write while the other shard is frozen, and checks that the reply arrives only after it
+/// resumes.
 fn is_answered_only_then(nodes: &mut Nodes, slot: SlotId, request: &Request) {
     nodes.lead(slot, 0);
     nodes.advance(1_000);
@@ -60,7 +61,7 @@ fn g7_a_system_account_waits_for_every_shard() {
     }
 }
 
-/// Sends of one step share the question whether their receiver takes them.
+/// Sends in the same step share a remote lookup of the recipient's deny list.
 #[test]
 fn g7_each_send_goes_by_the_deny_list_of_its_own_receiver_and_moment() {
     let mut nodes = Nodes::new(&[2], 1, 8);
@@ -78,7 +79,7 @@ fn g7_each_send_goes_by_the_deny_list_of_its_own_receiver_and_moment() {
     });
     assert_eq!(nodes.send_wait(ann, &uid, 1, "0").0, 1);
 
-    // The first question is answered, and its answer waits in a ring.
+    // The first lookup completes, and its response waits in a ring.
     nodes.standing = Some((0, ShardId(1 - channel_shard.0)));
     nodes.send(ann, &uid, 1, "1");
     nodes.run();

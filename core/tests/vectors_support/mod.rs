@@ -1,4 +1,4 @@
-//! Golden vectors as frames, shared by the tests that play them.
+//! Converts golden test vectors to frames.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use jindou_core::wire::frame::{
@@ -7,7 +7,7 @@ use jindou_core::wire::frame::{
 };
 use serde_json::Value;
 
-/// The bytes of a hexadecimal text.
+/// Decodes a hexadecimal string.
 pub(crate) fn hex(text: &str) -> Vec<u8> {
     assert_eq!(text.len() % 2, 0, "{text}");
     (0..text.len())
@@ -21,7 +21,7 @@ pub(crate) fn str<'a>(value: &'a Value, name: &str) -> &'a str {
     value[name].as_str().unwrap_or_default()
 }
 
-/// A whole number, given as number or as text; 0 when absent.
+/// An integer given as a number or a string; 0 if absent.
 pub(crate) fn number<T: TryFrom<i128>>(value: &Value, name: &str) -> T {
     let member = &value[name];
     let number = match (member.as_str(), member.is_null()) {
@@ -45,7 +45,7 @@ fn flags(fields: &Value) -> Flags {
     }
 }
 
-/// The frame that a vector's fields describe, without what `version` does not carry.
+/// The frame that a vector describes, omitting fields that `version` lacks.
 pub(crate) fn frame<'a>(packet: &str, version: u8, fields: &'a Value) -> Frame<'a> {
     let from = |first: u8, value: u64| if version >= first { value } else { 0 };
     let bits: u8 = number(fields, "setting");

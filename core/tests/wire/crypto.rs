@@ -116,12 +116,12 @@ fn unusable_client_keys_are_told_apart() {
     assert_eq!(check("AAAA"), Some(KeyError::Short));
     assert_eq!(check("***"), Some(KeyError::Encoding));
     assert_eq!(check("AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="), Some(KeyError::Weak));
-    // The point of order 2^0 with u = 1: everybody gets the secret 0.
+    // The low-order point u = 1 always yields the secret 0.
     assert_eq!(check("AQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="), Some(KeyError::Weak));
     let key = ClientKey::from_seed([9; 32]);
     assert_eq!(check(key.public_base64()), None);
     assert_eq!(key.agree(server.public_base64(), "short").err(), Some(KeyError::Salt));
-    // More than 32 bytes: the first 32 count.
+    // Longer keys are truncated to 32 bytes.
     let long = format!("{}{}", &key.public_base64()[..43], "A".repeat(200 - 43));
     assert_eq!(check(&long), None);
 }

@@ -16,7 +16,7 @@ fn load(text: &str) -> Value {
     serde_json::from_str(text).unwrap()
 }
 
-/// What v2's decoder made of a frame, as the vectors write it.
+/// The request in the form in which the vectors record v2's decoder output.
 fn go_view(request: &RpcRequest<'_>) -> (&'static str, Value) {
     let flags = |flags: Flags, mut view: Value| {
         view["NoPersist"] = flags.no_persist.into();
@@ -77,13 +77,13 @@ fn client_frames_are_read_as_v2_reads_them() {
         let text = str(case, "frame_text");
         let decoded = decode(text.as_bytes());
         match name {
-            // An id may be a number.
+            // An ID may be a number.
             "connect, numeric id" => {
                 let id = decoded.unwrap().id.unwrap();
                 assert_eq!(id, RpcId::Number("1".into()));
                 continue;
             }
-            // Item 5: snake_case names are read.
+            // snake_case names are accepted.
             "connect, snake_case params" => {
                 let Ok(RpcRequest { call: RpcCall::Connect(connect), .. }) = decoded else {
                     panic!("{decoded:?}");
@@ -91,7 +91,7 @@ fn client_frames_are_read_as_v2_reads_them() {
                 assert_eq!((&*connect.device_id, connect.device_flag), ("d1", 2));
                 continue;
             }
-            // Item 5: an object is stored as its compact text.
+            // An object is stored as compact JSON.
             "send, payload is an object" => {
                 let Ok(RpcRequest { call: RpcCall::Send(send), .. }) = decoded else {
                     panic!("{decoded:?}");
@@ -99,7 +99,7 @@ fn client_frames_are_read_as_v2_reads_them() {
                 assert_eq!(send.payload, b"{\"type\":1}");
                 continue;
             }
-            // A truncated object is waited for, see below.
+            // The decoder waits for the rest of a truncated object.
             "syntax error" => {
                 let mut inbound = Inbound::new(Transport::Tcp, true);
                 let mut bytes = text.as_bytes().to_vec();
@@ -127,7 +127,7 @@ fn client_frames_are_read_as_v2_reads_them() {
     }
 }
 
-/// What a text of the vectors says, run through our encoder of that kind.
+/// Parses a vector and encodes it with our encoder.
 fn encode_again(text: &str) -> String {
     let object = load(text);
     let id = str(&object, "id");
@@ -212,7 +212,7 @@ fn server_frames_are_written_as_v2_writes_them_but_for_the_members_sdks_need() {
         let expected = match name {
             // SUBACK has no JSON form; there is nothing to encode.
             "suback" => continue,
-            // Item 3: timeDiff, serverKey and salt are always there.
+            // timeDiff, serverKey and salt are always present.
             "connect result (success)" | "connect result (auth fail)" => {
                 text.replace("5,\"timeDiff\"", "5,\"serverKey\":\"\",\"salt\":\"\",\"timeDiff\"")
             }
@@ -220,12 +220,12 @@ fn server_frames_are_written_as_v2_writes_them_but_for_the_members_sdks_need() {
                 "\"serverVersion\":5,",
                 "\"serverVersion\":5,\"serverKey\":\"\",\"salt\":\"\",\"timeDiff\":0,",
             ),
-            // Item 2: header is always there. An empty payload is an empty string.
+            // header is always present. An empty payload is an empty string.
             "recv" | "event" | "disconnect" | "disconnect, empty reason" => text.to_owned(),
             _ if name.starts_with("recv") => text
                 .replace("\"params\":{", "\"params\":{\"header\":{},")
                 .replace("\"payload\":null", "\"payload\":\"\""),
-            // Item 1: ping has a result.
+            // ping has a result.
             "pong" => text.replace("\"req-4\"", "\"req-4\",\"result\":{}"),
             _ => text.to_owned(),
         };
@@ -319,7 +319,7 @@ fn odd_but_valid_texts_are_read() {
     assert!(send.client_msg_no.starts_with('a') && send.client_msg_no.ends_with('b'));
 }
 
-/// Feeds texts one after the other and writes down what comes out.
+/// Feeds the strings in order and records the results.
 fn transcript(texts: &[&str]) -> Vec<String> {
     let mut inbound = Inbound::new(Transport::Tcp, true);
     let mut seen = Vec::new();

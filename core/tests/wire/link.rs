@@ -1,4 +1,4 @@
-//! Envelopes survive their bytes, and no other bytes make envelopes.
+//! Envelopes round-trip, and malformed input is rejected.
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use jindou_core::{
 };
 use proptest::prelude::*;
 
-/// What the variants are filled with.
+/// Generated values for the variants' fields.
 #[derive(Clone, Debug)]
 struct Stuff {
     name: Name,
@@ -501,7 +501,7 @@ proptest! {
         let bytes = Bytes::from(link::encode(&envelopes).unwrap());
         let cut = bytes.slice(..place.index(bytes.len()));
         if let Ok(read) = link::decode(&cut) {
-            // Between two records.
+            // The cut fell on a record boundary.
             prop_assert_eq!(&read[..], &envelopes[..read.len()]);
             prop_assert!(read.len() < envelopes.len());
         }

@@ -1,4 +1,4 @@
-//! What clients and other nodes read and write: recorded bytes and properties.
+//! Test vectors and property tests for the client and peer codecs.
 
 #[path = "../vectors_support/mod.rs"]
 mod vectors_support;

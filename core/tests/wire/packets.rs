@@ -40,15 +40,16 @@ fn every_go_packet_is_read_and_written_as_the_go_library_does() {
         let version = number(case, "version");
         let bytes = hex(str(case, "hex"));
         if name == "send_stream_bit_go_length_bug_v5" {
-            // Two bytes and a stream number too long: the rest of the frame is waited for.
+            // The declared length includes a missing stream number and its prefix, so the decoder
+            // waits for more.
             assert_eq!(decode(&bytes, version), Ok(None));
             continue;
         }
         let expected = frame_of(str(case, "packet"), version, &case["fields"]);
         assert_eq!(whole(&bytes, version, name), expected, "{name}");
         if name == "recv_stream_v1" {
-            // Written without stream fields the bit is cleared below version 5 (docs/protocol.md#versions); the
-            // library keeps it at version 1.
+            // Without stream fields, we clear the bit below version 5 (docs/protocol.md#versions).
+            // The library keeps it at version 1.
             let mut ours = bytes.clone();
             ours[2] &= !setting::STREAM;
             assert_eq!(encoded(&expected, version), ours);
@@ -82,7 +83,7 @@ fn recvs_of_the_hot_path_are_those_of_the_codec() {
             ..recv
         };
         assert_eq!(plain, expected, "{name}");
-        // Encrypted, a client can check and open it.
+        // A client can verify and decrypt the encrypted form.
         let cipher = Cipher::from_parts(*b"c230f91349d08277", *b"0123456789abcdef");
         out.clear();
         encode_recv(&mut out, version, &head, Some(&cipher), recv.payload).unwrap();
@@ -93,7 +94,7 @@ fn recvs_of_the_hot_path_are_those_of_the_codec() {
         let mut opened = Vec::new();
         cipher.open(sealed.payload, &mut opened).unwrap();
         assert_eq!(opened, recv.payload, "{name}");
-        // And it is what the plain encoder makes of the same fields.
+        // The generic encoder produces the same bytes.
         assert_eq!(out, encoded(&Frame::Recv(sealed), version), "{name}");
     }
 }
@@ -107,11 +108,11 @@ fn malformed_input_gets_the_library_s_verdict_except_where_ours_is_stricter() {
         let bytes = hex(str(case, "hex"));
         let verdict = decode(&bytes, number(case, "version"));
         match (name, str(case, "decode_result")) {
-            // The library waits for ever; docs/protocol.md#frames asks to close on type 0.
+            // The library waits forever, but docs/protocol.md#frames requires closing on type 0.
             ("type 0 complete" | "type 0 with body", "none (no frame, nothing consumed)") => {
                 assert_eq!(verdict, Err(FrameError::TypeReserved(0)), "{name}");
             }
-            // Refused by its first byte, the rest need not come.
+            // Rejected at the first byte.
             ("type 13 incomplete", "none (no frame, nothing consumed)") => {
                 assert_eq!(verdict, Err(FrameError::TypeReserved(13)), "{name}");
             }
@@ -208,8 +209,8 @@ fn what_the_js_sdks_read_in_server_frames_is_what_we_read() {
     }
 }
 
-/// Plays a recorded session: reads every frame of both directions through [`Inbound`], derives
-/// the cipher, verifies and opens each message, and writes each server frame again.
+/// Replays a recorded session: decodes both directions through [`Inbound`], derives the cipher,
+/// verifies and decrypts each message, and re-encodes each frame.
 fn play(text: &str, version: u8) {
     let session = load(text);
     let seed: [u8; 32] = hex(str(&session, "server_private_hex")).try_into().unwrap();
@@ -268,7 +269,7 @@ fn play(text: &str, version: u8) {
                     if let Some(text) = fields["plaintext"].as_str() {
                         assert_eq!(plain, text.as_bytes());
                     }
-                    // The hot path makes the same bytes of it.
+                    // The fast path produces the same bytes.
                     let head = RecvHead::from(&recv);
                     let mut ours = Vec::new();
                     encode_recv(&mut ours, version, &head, Some(&cipher), &plain).unwrap();

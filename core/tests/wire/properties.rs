@@ -1,5 +1,5 @@
-//! Properties of every codec: what is written is read again, pieces do not matter, and no bytes
-//! make it panic.
+//! Codec properties: values round-trip, chunk boundaries do not matter, and no input causes a
+//! panic.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::io::{self, Cursor, Read, Write};
@@ -155,8 +155,8 @@ impl Material {
     }
 }
 
-/// Everything a connection makes of `bytes` given in pieces: packets in words, errors, and what
-/// the transport answered. Reading stops at the first error, as a caller does.
+/// Feeds `bytes` in chunks. Returns the formatted packets and errors, and the transport's
+/// responses. Stops at the first error, as callers do.
 fn transcript(mut inbound: Inbound, bytes: &[u8], pieces: &[usize]) -> (Vec<String>, Vec<u8>) {
     let (mut seen, mut out) = (Vec::new(), Vec::new());
     let mut rest = bytes;
@@ -172,7 +172,8 @@ fn transcript(mut inbound: Inbound, bytes: &[u8], pieces: &[usize]) -> (Vec<Stri
                 Ok(Some(incoming)) => seen.push(format!("{incoming:?}")),
                 Ok(None) => break,
                 Err(error) => {
-                    // Its words: the number of a SEND that is too large is known if it came with the length.
+                    // Compare the message only, because an oversized SEND's client seq depends on
+                    // the chunking.
                     seen.push(error.to_string());
                     return (seen, out);
                 }
@@ -215,7 +216,7 @@ fn client_stream(payload: &[u8], cuts: &[(usize, u8)], mask: [u8; 4]) -> Vec<u8>
     out
 }
 
-/// Reads a byte string, keeps what is written.
+/// An in-memory socket.
 struct Wire {
     input: Cursor<Vec<u8>>,
     output: Vec<u8>,
@@ -489,8 +490,8 @@ proptest! {
         prop_assert!(!failed);
         prop_assert_eq!(&ours, &payload);
         prop_assert_eq!(theirs.concat(), payload);
-        // After damage: whole messages that they give are the front of what we give, and what
-        // we refuse they do not take either.
+        // After corruption, tungstenite's complete messages are a prefix of our output, and it
+        // fails whenever we do.
         let (harm, place, value) = damage;
         if harm {
             let place = place % bytes.len();

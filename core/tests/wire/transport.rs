@@ -1,5 +1,5 @@
-//! What a connection does below the packets: upgrades, fragments, control frames, PROXY headers,
-//! detection of the protocol, what is held between two reads.
+//! The transport layer: upgrades, fragments, control frames, PROXY headers, protocol detection and
+//! buffering.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use jindou_core::networks::Networks;
@@ -17,7 +17,7 @@ use tungstenite::protocol::frame::{
 const UPGRADE: &str = "GET /x?y=1 HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: chat\r\nSec-WebSocket-Extensions: permessage-deflate\r\n\r\n";
 const ACCEPT: &str = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n";
 
-/// Feeds `bytes` and writes down what comes out: packets, then the error if there is one.
+/// Feeds `bytes` and returns the decoded packets and any error.
 fn feed(
     inbound: &mut Inbound,
     bytes: &[u8],
@@ -73,7 +73,7 @@ fn ws(first: u8, payload: &[u8]) -> Vec<u8> {
     out
 }
 
-/// A WebSocket connection behind its upgrade.
+/// An upgraded WebSocket connection.
 fn upgraded() -> Inbound {
     let mut inbound = Inbound::new(Transport::Ws, true);
     let mut out = Vec::new();
@@ -170,7 +170,7 @@ fn a_proxy_in_front_tells_the_address_in_headers() {
 fn packets_and_messages_need_not_agree() {
     let mut inbound = upgraded();
     let mut out = Vec::new();
-    // Bytes sent along with the upgrade count.
+    // Bytes sent together with the upgrade are decoded.
     let mut eager = Inbound::new(Transport::Ws, true);
     let bytes = [UPGRADE.as_bytes(), &ws(0x82, &connect("a"))].concat();
     assert_eq!(feed(&mut eager, &bytes, &mut out).0, ["connect a"]);
@@ -265,7 +265,7 @@ fn what_follows_connect_can_wait_for_the_negotiated_version() {
         drop(first);
         assert!(inbound.held_size() > 0);
         inbound.set_version(2);
-        // More comes while the rest still waits.
+        // More input arrives while the remainder is still buffered.
         let (seen, error) = feed(&mut inbound, &wrap(&[0x70]), &mut out);
         assert_eq!(error, None);
         assert_eq!(seen, ["send g Some(\"s\")", "send g Some(\"s\")", "Ping", "Ping"]);
@@ -294,7 +294,7 @@ fn a_proxy_header_may_stand_in_front_of_either_protocol() {
         assert_eq!(seen, ["peer 10.1.2.3:4711", expected]);
         assert_eq!(pieces.held_size(), 0);
     }
-    // Only once, and only in front.
+    // Only the first header is treated as a PROXY header.
     let twice = [line, line].concat();
     let (_, error) = feed(&mut Inbound::new(Transport::Tcp, true), &twice, &mut Vec::new());
     assert_eq!(error, None);
@@ -394,7 +394,7 @@ fn a_client_and_a_server_understand_each_other() {
         assert_eq!(error, None);
         assert_eq!(seen.is_empty(), std::ptr::from_ref(byte) != answer.last().unwrap());
     }
-    // The wrong key, and a refusal.
+    // A wrong accept key, and a rejected upgrade.
     let mut other = Inbound::client(Transport::Ws, false, "AAAAAAAAAAAAAAAAAAAAAA==");
     let (_, error) = feed(&mut other, &answer, &mut out);
     let header = UpgradeError::Header("Sec-WebSocket-Accept");

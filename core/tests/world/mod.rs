@@ -1,5 +1,5 @@
-//! A whole node without sockets, disks or threads: shards, a log per slot, a store, and clients
-//! that speak JSON-RPC. Time moves when a test says so.
+//! An in-memory single-node harness: shards, a log per Raft group, a store and JSON-RPC clients.
+//! Tests control time.
 
 mod store;
 
@@ -24,28 +24,28 @@ use jindou_core::{
 use serde_json::{Value, json};
 pub(crate) use store::Store;
 
-/// Turns after which the shards must have come to rest.
+/// The shards must be idle after this many turns.
 const TURNS_MAX: usize = 20_000;
 
-/// The world.
+/// A node and its mocked environment.
 pub(crate) struct World {
     pub(crate) settings: Arc<Settings>,
     shards: Vec<Shard>,
     inboxes: Vec<Inbox>,
     pub(crate) store: Store,
-    /// Every entry ever committed, by slot.
+    /// All committed entries, by Raft group.
     pub(crate) logs: BTreeMap<SlotId, Vec<bytes::Bytes>>,
     /// Proposals that wait while commits are held back.
     held: VecDeque<(SlotId, bytes::Bytes)>,
     pub(crate) hold_commits: bool,
-    /// Answers of the store that wait while reads are held back.
+    /// Read results queued while `hold_reads` is set.
     held_reads: VecDeque<(usize, ReadId, Rows)>,
     pub(crate) hold_reads: bool,
     /// Whether the store fails to read.
     pub(crate) fail_reads: bool,
     /// Bytes of entries that were proposed, and of rows that were persisted.
     pub(crate) written: (usize, usize),
-    /// Reads that the store was asked for.
+    /// The number of reads issued.
     pub(crate) read_count: u64,
     outputs: BTreeMap<ConnId, Vec<u8>>,
     heard: BTreeMap<ConnId, Vec<Value>>,
@@ -53,13 +53,13 @@ pub(crate) struct World {
     replies: BTreeMap<RequestToken, Reply>,
     pub(crate) warnings: Vec<String>,
     pub(crate) told: Vec<Dispatch>,
-    /// How often the datasource was to be asked.
+    /// The number of datasource queries.
     pub(crate) asked: u64,
-    /// JWTs that wait for [`Self::checked`].
+    /// JWTs awaiting [`Self::complete_token_check`].
     pub(crate) shown: Vec<TokenCheck>,
-    /// What hooks are to judge, with the shard that waits.
+    /// Sends awaiting a verdict, with their shards.
     pub(crate) candidates: VecDeque<(usize, Candidate)>,
-    /// For whom connections of gateways count.
+    /// The addresses that proxied connections were attributed to.
     pub(crate) named: Vec<IpAddr>,
     next_conn: u32,
     next_token: u64,
@@ -80,7 +80,7 @@ impl World {
         Self::on_store(settings, Store::default(), BTreeMap::new())
     }
 
-    /// A start on what a store and logs hold: entries beyond the applied position come again.
+    /// Starts from an existing store and logs, replaying entries after the applied position.
     pub(crate) fn on_store(
         settings: Settings,
         store: Store,
@@ -179,7 +179,7 @@ impl World {
         panic!("the shards never come to rest");
     }
 
-    /// Steps every shard once. Whether something is left to do.
+    /// Steps every shard once and returns whether work remains.
     pub(crate) fn turn(&mut self) -> bool {
         let mut more = false;
         for shard in 0..self.shards.len() {
@@ -256,13 +256,13 @@ impl World {
         self.commit(slot, index, entry);
     }
 
-    /// Commits what was held back; from now on commits go through.
+    /// Commits the held proposals and stops holding new ones.
     pub(crate) fn release_commits(&mut self) {
         self.commit_held();
         self.run();
     }
 
-    /// The same, before anybody hears of it.
+    /// Like `release_commits`, without stepping the shards.
     pub(crate) fn commit_held(&mut self) {
         self.hold_commits = false;
         while let Some((slot, entry)) = self.held.pop_front() {
@@ -270,7 +270,7 @@ impl World {
         }
     }
 
-    /// Hands out what the store has answered; from now on answers go through.
+    /// Completes the held reads and stops holding new ones.
     pub(crate) fn release_reads(&mut self) {
         self.hold_reads = false;
         while let Some((shard, id, rows)) = self.held_reads.pop_front() {
@@ -279,7 +279,7 @@ impl World {
         self.run();
     }
 
-    /// Hands out one answer of the store, in a step of its own; `false` when there is none.
+    /// Completes one held read in its own step. Returns `false` if there is none.
     pub(crate) fn release_read(&mut self) -> bool {
         let held = self.held_reads.pop_front();
         let released = held.map(|(shard, id, rows)| self.event(shard, Event::Read { id, rows }));
@@ -287,13 +287,13 @@ impl World {
         released.is_some()
     }
 
-    /// The receiver of webhooks has taken something.
+    /// Simulates the webhook endpoint accepting an event.
     pub(crate) fn taken(&mut self, dispatch: &Dispatch) {
         let Dispatch { slot, incarnation, number, .. } = *dispatch;
         self.event(self.shard_of(slot), Event::Dispatched { slot, incarnation, number });
     }
 
-    /// The node is to stop.
+    /// Starts a graceful shutdown.
     pub(crate) fn drain(&mut self) {
         for shard in 0..self.shards.len() {
             self.event(shard, Event::Drain);
@@ -301,7 +301,7 @@ impl World {
         self.run();
     }
 
-    /// What the datasource says to everybody.
+    /// Delivers a datasource result to all shards.
     pub(crate) fn sourced(&mut self, uids: Option<&[&str]>) {
         for shard in 0..self.shards.len() {
             let uids = uids.map(|uids| uids.iter().map(|uid| Name::from(*uid)).collect());
@@ -310,14 +310,14 @@ impl World {
         self.run();
     }
 
-    /// The JWT that was shown last is good, or it is not.
+    /// Completes the most recent JWT verification.
     pub(crate) fn checked(&mut self, outcome: Result<TokenGrant, TokenFault>) {
         let conn = self.shown.pop().expect("a JWT").conn;
         self.event(conn.shard().0.into(), Event::TokenChecked { conn, outcome });
         self.run();
     }
 
-    /// Somebody judges what clients send, or nobody any more.
+    /// Enables or disables moderation.
     pub(crate) fn set_hooks(&mut self, are_on: bool) {
         for shard in 0..self.shards.len() {
             self.event(shard, Event::Hooks { are_on });
@@ -325,7 +325,7 @@ impl World {
         self.run();
     }
 
-    /// Others than the receiver of webhooks want to hear of messages.
+    /// Sets the message events that plugins subscribe to.
     pub(crate) fn tell_others(&mut self, tells: u8) {
         for shard in 0..self.shards.len() {
             self.event(shard, Event::Tells { tells });
@@ -333,14 +333,14 @@ impl World {
         self.run();
     }
 
-    /// Judges the candidate at this place of those that wait.
+    /// Returns a verdict for the queued send at this index.
     pub(crate) fn judge(&mut self, place: usize, verdict: Verdict) {
         let (shard, candidate) = self.candidates.remove(place).expect("a candidate");
         self.event(shard, Event::Judged { number: candidate.number, verdict });
         self.run();
     }
 
-    /// All nodes read entries of this format.
+    /// Sets the entry format that all nodes support.
     pub(crate) fn write_format(&mut self, format: u8) {
         for shard in 0..self.shards.len() {
             self.event(shard, Event::Format(format));
@@ -348,7 +348,7 @@ impl World {
         self.run();
     }
 
-    /// Moves time on.
+    /// Advances time.
     pub(crate) fn advance(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(100) {
             self.now.mono_ms += 100;
@@ -364,7 +364,7 @@ impl World {
         *self = Self::on_store(settings, old.store, old.logs);
     }
 
-    /// Every slot's leadership is won or lost.
+    /// Gains or loses leadership of all Raft groups.
     pub(crate) fn lead_all(&mut self, leading: bool) {
         for slot in (0..self.settings.slot_count).map(SlotId) {
             self.lead(slot, leading);
@@ -372,7 +372,7 @@ impl World {
         self.run();
     }
 
-    /// The leadership of one slot is won or lost.
+    /// Gains or loses leadership of one Raft group.
     pub(crate) fn lead(&mut self, slot: SlotId, leading: bool) {
         self.term += 1;
         let (shard, leader) = (self.shard_of(slot), leading.then_some(self.settings.node));
@@ -383,7 +383,7 @@ impl World {
         }
     }
 
-    /// A snapshot of the slot is installed: it holds what the store holds.
+    /// Installs a snapshot of the store's contents.
     pub(crate) fn install(&mut self, slot: SlotId) {
         self.lead(slot, false);
         self.open_slot(slot);
@@ -403,7 +403,7 @@ impl World {
         self.open_from("127.0.0.1:9")
     }
 
-    /// Opens a socket whose other end is there.
+    /// Opens a connection from this address.
     pub(crate) fn open_from(&mut self, peer: &str) -> Client {
         self.open_at(Port::Tcp, peer)
     }
@@ -418,7 +418,7 @@ impl World {
         Client(conn)
     }
 
-    /// The client's socket is gone.
+    /// Disconnects the client.
     pub(crate) fn close(&mut self, client: Client) {
         let shard = usize::from(client.0.shard().0);
         self.event(shard, Event::Closed { conn: client.0 });
@@ -461,7 +461,7 @@ impl World {
         self.send_words(client, channel, kind, number, "aGk=");
     }
 
-    /// The same with words of its own, in base64.
+    /// Like `send`, with a base64 payload.
     pub(crate) fn send_words(
         &mut self,
         client: Client,
@@ -475,7 +475,7 @@ impl World {
         self.say(client, &json!({"method": "send", "id": number, "params": params}));
     }
 
-    /// Sends and gives (reason, seq, message id).
+    /// Sends a message and returns (reason, seq, message ID).
     pub(crate) fn send_wait(
         &mut self,
         client: Client,
@@ -496,13 +496,13 @@ impl World {
         )
     }
 
-    /// What came since the last call.
+    /// The objects received since the last call.
     pub(crate) fn heard(&mut self, client: Client) -> Vec<Value> {
         self.listen(client);
         self.heard.remove(&client.0).unwrap_or_default()
     }
 
-    /// The bytes that came since the last call.
+    /// The bytes received since the last call.
     pub(crate) fn heard_bytes(&mut self, client: Client) -> Vec<u8> {
         self.outputs.remove(&client.0).unwrap_or_default()
     }
@@ -513,7 +513,7 @@ impl World {
         self.heard.entry(client.0).or_default().extend(objects);
     }
 
-    /// The seqs of the RECVs that came since the last call.
+    /// The seqs of the RECVs received since the last call.
     pub(crate) fn received(&mut self, client: Client) -> Vec<u64> {
         let heard = self.heard(client);
         let recvs = heard.iter().filter(|o| o["method"] == "recv");
@@ -524,9 +524,9 @@ impl World {
         self.closed.contains(&client.0)
     }
 
-    // ---- back end ----
+    // ---- backend ----
 
-    /// Asks without waiting.
+    /// Submits a request without waiting.
     pub(crate) fn ask(&mut self, id: &str, request: Request) -> RequestToken {
         self.next_token += 1;
         let token = RequestToken(self.next_token);

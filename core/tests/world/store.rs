@@ -1,4 +1,4 @@
-//! The state store of the world: rows in sorted maps, so that two stores can be compared.
+//! A mock state store. Rows are kept in sorted maps, so that stores can be compared.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use jindou_core::{
     stream::{StreamKey, StreamPart, StreamView},
 };
 
-/// All slots of the world.
+/// The rows of all Raft groups.
 #[derive(Clone, Default, Debug, PartialEq)]
 pub(crate) struct Store {
     applied: BTreeMap<SlotId, LogId>,
@@ -31,7 +31,7 @@ pub(crate) struct Store {
     pub(crate) outbox: BTreeMap<(SlotId, SlotId, u64), bytes::Bytes>,
     received: BTreeMap<(SlotId, SlotId), u64>,
     cluster: BTreeMap<(SlotId, String), bytes::Bytes>,
-    /// By what it is of, its lane and its number.
+    /// Keyed by stream, row kind, substream and part number.
     streams: BTreeMap<(StreamKey, u8, Name, u32), StreamPart>,
     pub(crate) notices: BTreeMap<(SlotId, u64), NoticeRow>,
     pub(crate) notice_heads: BTreeMap<SlotId, NoticeHead>,

@@ -1,4 +1,4 @@
-//! Connections from gateways, which count for whom they speak.
+//! Applies the per-address limit to connections that arrive through a proxy.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,8 @@ use jindou_core::id::ConnId;
 use super::Conns;
 
 impl Conns {
-    /// It is known for whom a connection counts. `false`: that address has as many as it may, and this one is cut off.
+    /// Counts a connection against its client address. Aborts it and returns `false` if the address
+    /// is at its limit.
     pub(crate) fn name(&mut self, id: ConnId, client: IpAddr) -> bool {
         let is_allowed = self.get(id).is_none_or(|conn| conn.permit.count_for(client));
         if !is_allowed {

@@ -61,7 +61,7 @@ impl Conns {
         self.output_size.saturating_sub(self.settings.output_total_size_max / 4)
     }
 
-    /// When [`Conns::evict_stalled`] has work.
+    /// When [`ConnTable::evict_stalled`] has work.
     pub(super) fn eviction_deadline(&self) -> Option<u64> {
         (self.excess_size() > 0).then_some(self.watchlist.check_at_ms)
     }

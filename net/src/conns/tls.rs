@@ -1,9 +1,9 @@
-//! Connections with TLS. The machine hears of one when its handshake is over; from then on it reads
-//! and writes plain bytes. What it writes gathers in plain form and is sealed when a send starts, so
-//! that a burst makes few records.
+//! TLS client connections. The state machine sees a connection only after its handshake, and
+//! handles only plaintext. Output is encrypted when a send starts, so that a burst produces few
+//! records.
 //!
-//! A handshake is nobody's yet: it has a time, and there is a bound on how many are under way. Over
-//! it the oldest ends, so that a flood of silent ones keeps no place from a quick one.
+//! Handshakes are unauthenticated, so their duration and number are limited. At the limit the
+//! oldest is aborted, so that a flood of stalled handshakes cannot block new clients.
 
 use std::net::SocketAddr;
 
@@ -18,27 +18,28 @@ use crate::link::tls::{Session, TlsFault};
 /// The TLS side of a connection.
 pub(crate) struct Tls {
     session: Session,
-    /// What the machine is told when the handshake is over; `None`: it knows.
+    /// The `Event::Opened` to emit after the handshake; `None` once emitted.
     opens: Option<(Port, SocketAddr)>,
-    /// Counted among the handshakes under way.
+    /// Included in the count of handshakes in progress.
     is_counted: bool,
-    /// Nothing follows: the peer was told so.
+    /// Whether `close_notify` has been queued.
     is_finished: bool,
 }
 
-/// What came of bytes that were read.
+/// The result of processing received bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Taken {
-    /// They are with the machine, or with the session.
+    /// Passed to the state machine or buffered by the TLS session.
     Well,
-    /// The peer has said that nothing follows.
+    /// The peer sent `close_notify`.
     Ended,
-    /// They are not what TLS says: the connection closes. Whether the machine must be told.
+    /// A TLS error closes the connection. `must_notify` is set if the state machine knows the
+    /// connection.
     Wrong { must_tell: bool },
 }
 
 impl Tls {
-    /// A connection whose handshake begins.
+    /// Creates the state for a new handshake.
     pub(crate) fn new(session: Session, port: Port, peer: SocketAddr) -> Self {
         Self { session, opens: Some((port, peer)), is_counted: false, is_finished: false }
     }
@@ -49,7 +50,7 @@ impl Tls {
 }
 
 impl Conns {
-    /// Takes what was read from an open connection.
+    /// Processes bytes read from an open connection.
     pub(crate) fn take(
         &mut self,
         id: ConnId,
@@ -64,7 +65,7 @@ impl Conns {
         };
         let opens = &mut tls.opens;
         let opened = tls.session.open(bytes, |plain| {
-            // The handshake's last message may come with the first bytes behind it.
+            // The last handshake message may arrive together with application data.
             if let Some((port, peer)) = opens.take() {
                 inbox.events.push(Event::Opened { conn: id, port, peer });
             }
@@ -80,7 +81,7 @@ impl Conns {
         if is_known {
             self.uncount(id);
         }
-        // An answer, or an alert that says what was wrong.
+        // Flush any handshake response or alert.
         self.mark(id);
         match opened {
             Ok(()) => Taken::Well,
@@ -95,13 +96,12 @@ impl Conns {
         }
     }
 
-    /// Whether the handshake of a connection is under way.
     pub(crate) fn is_handshaking(&self, id: ConnId) -> bool {
         let conn = self.places.get(id.place()).and_then(|place| place.conn.as_deref());
         conn.and_then(|conn| conn.tls.as_deref()).is_some_and(Tls::is_handshaking)
     }
 
-    /// A handshake begins: it gets its time, and the oldest ends when there are too many.
+    /// Starts a handshake's timeout, and aborts the oldest handshake if there are too many.
     pub(super) fn begin_handshake(&mut self, id: ConnId, now_ms: u64) {
         let deadline_ms = now_ms + self.settings.handshake_ms;
         self.handshakes.push_back((deadline_ms, id));
@@ -116,7 +116,7 @@ impl Conns {
         }
     }
 
-    /// Cuts a connection off whose handshake is under way. Whether it was.
+    /// Aborts the connection if it is still handshaking. Returns whether it was.
     pub(super) fn end_handshake(&mut self, id: ConnId) -> bool {
         let is_open = self.phase(id) == Phase::Open && self.is_handshaking(id);
         if is_open {
@@ -126,7 +126,7 @@ impl Conns {
         is_open
     }
 
-    /// A handshake is over, in one way or another.
+    /// Removes a completed or failed handshake from the count.
     pub(super) fn uncount(&mut self, id: ConnId) {
         if let Some(tls) = find(&mut self.places, self.shard, id).and_then(|conn| conn.tls.as_mut())
             && std::mem::take(&mut tls.is_counted)
@@ -135,9 +135,8 @@ impl Conns {
         }
     }
 
-    /// Makes what waits for a connection what leaves: seals it, behind what the session itself has to
-    /// say. Called when no send is under way, and the send starts at once. When the connection
-    /// closes and nothing waits any more, the peer is told that nothing follows.
+    /// Encrypts queued output, after any pending TLS records. Called immediately before a send,
+    /// with none in flight. Queues `close_notify` once a closing connection has no output left.
     pub(super) fn seal(&mut self, id: ConnId) {
         let Some(conn) = find(&mut self.places, self.shard, id) else {
             return;
@@ -160,7 +159,7 @@ impl Conns {
         let size = conn.output.len();
         self.count_output(self.output_size - plain_size + size);
         if pulled.is_err() {
-            // Only a session that has failed before takes nothing more.
+            // Only a session that has already failed rejects writes.
             self.kill(id);
         }
     }

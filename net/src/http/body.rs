@@ -1,4 +1,4 @@
-//! A request's body: read when its head is judged, within bounds of size and time.
+//! Reads request bodies on demand, with size limits and timeouts.
 
 use std::{cell::Cell, future::poll_fn, pin::Pin, rc::Rc, time::Duration};
 
@@ -9,14 +9,14 @@ use hyper::body::Incoming;
 
 use super::{HttpResponse, HttpSettings};
 
-/// A body that may still be on its way. What was read of it counts against the shard's bound until
-/// this is dropped.
+/// A request body that may still be arriving. Bytes read count against the shard's limit until it
+/// is dropped.
 #[derive(Debug)]
 pub struct HttpBody {
     incoming: Incoming,
     settings: HttpSettings,
     share: Share,
-    /// Whether nothing of it is left to come.
+    /// Whether the body has been read to the end.
     is_taken: Rc<Cell<bool>>,
 }
 
@@ -31,11 +31,11 @@ impl HttpBody {
         Self { incoming, settings, share: Share { all, size: 0 }, is_taken }
     }
 
-    /// Reads it whole; with more than `size_max` bytes, or than the settings allow, it is refused,
-    /// before anything is read when its length is announced.
+    /// Reads the entire body. Rejects one larger than `size_max` or the configured limit, without
+    /// reading it if Content-Length is set.
     ///
     /// # Errors
-    /// The answer to give.
+    /// The error response to send.
     pub async fn read(&mut self, size_max: usize) -> Result<Bytes, HttpResponse> {
         if self.is_taken.get() {
             return Ok(Bytes::new());
@@ -53,17 +53,17 @@ impl HttpBody {
         Ok(bytes)
     }
 
-    /// The size that is announced; 0: none is.
+    /// The Content-Length, or 0 if absent.
     #[must_use]
     pub fn announced_size(&self) -> u64 {
         self.incoming.size_hint().lower()
     }
 
-    /// The next piece of a body that nobody keeps in memory; `None`: that was all. Only one that is slow is in danger:
-    /// the settings' time is that of each piece.
+    /// Streams the next chunk without buffering; `None` at the end. No size limit applies, and the
+    /// timeout is per chunk.
     ///
     /// # Errors
-    /// The client has gone, or sends nothing more.
+    /// The client disconnected or timed out.
     pub async fn next_piece(&mut self) -> Result<Option<Bytes>, PieceError> {
         let time = Duration::from_millis(self.settings.body_ms);
         loop {
@@ -83,7 +83,7 @@ impl HttpBody {
         let mut whole: Vec<u8> = Vec::new();
         while let Some(frame) = self.next_frame().await {
             let frame = frame.map_err(|_| StatusCode::BAD_REQUEST)?;
-            // Trailers are of no use to anyone here.
+            // Ignore trailers.
             let Ok(bytes) = frame.into_data() else {
                 continue;
             };
@@ -106,7 +106,7 @@ impl HttpBody {
     }
 }
 
-/// Why the rest of a body does not come.
+/// A failure while streaming a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PieceError {
     #[error("it has broken off")]
@@ -115,7 +115,7 @@ pub enum PieceError {
     Silent,
 }
 
-/// A request's share of the bodies held; given back when it is dropped.
+/// A request's share of the body memory limit, released on drop.
 #[derive(Debug)]
 struct Share {
     all: Rc<Cell<usize>>,

@@ -1,20 +1,20 @@
-//! The end of a connection that still brings something: closed at once it would be reset, and a client
-//! that is sending would never see why it was refused.
+//! Lingering close. Closing a socket with unread input resets it, so a client that is still sending
+//! would miss the error response.
 
 use std::{future::poll_fn, time::Duration};
 
 use super::socket::Socket;
 
-/// How long a client has to read its answer and to close.
+/// How long a client has to read the response and close.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Takes what comes, and drops it, until the client closes; its answer and the FIN have left.
+/// Discards input until the client closes. The response and FIN have already been sent.
 pub(super) async fn hear_out(mut socket: Socket) {
     let closed = async {
         while let Ok(1..) = poll_fn(|cx| socket.poll_take(cx, usize::MAX).map_ok(<[u8]>::len)).await
         {
         }
     };
-    // After that time it is reset.
+    // After the timeout the connection is reset.
     let _ = monoio::time::timeout(PATIENCE, closed).await;
 }

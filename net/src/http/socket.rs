@@ -1,5 +1,5 @@
-//! A connection as hyper wants it, over reads and sends that own their buffers. On `io_uring` those of a turn share a system
-//! call, and the kernel's code runs for all of them in a row.
+//! Adapts owned-buffer reads and sends to hyper's I/O traits. On `io_uring` a turn's operations
+//! share one system call and run back to back in the kernel.
 
 use std::{
     io::{self, ErrorKind, IoSlice},
@@ -17,24 +17,24 @@ use crate::{
     sys,
 };
 
-/// Room for a read. After one that has filled it the next has four times as much.
+/// Read buffer size limits. The buffer quadruples after a read fills it.
 const READ_SIZE_MIN: usize = 4 << 10;
 const READ_SIZE_MAX: usize = 256 << 10;
-/// Bytes that are copied for a send. For more, a system call of their own is cheaper than the copy.
+/// Maximum bytes copied for a send. Above this, a direct system call is cheaper than the copy.
 const COPY_SIZE_MAX: usize = 16 << 10;
 
 pub(super) struct Socket {
     reader: Side<ReadHalf, Vec<u8>>,
     writer: Side<WriteHalf, ()>,
-    /// What the last read has brought, and how much of it is taken.
+    /// The data from the last read, and how much of it has been consumed.
     input: Vec<u8>,
     taken: usize,
     handle: Handle,
-    /// From a write until all is flushed: a drain waits for an answer that is on its way.
+    /// Held from write to flush, so that a drain waits for the response.
     sending: Option<Hold>,
 }
 
-/// A half of the connection, or the operation that has it.
+/// One half of the connection, or the pending operation that owns it.
 struct Side<Half, T> {
     half: Option<Half>,
     operation: Option<LocalBoxFuture<(Half, io::Result<T>)>>,
@@ -45,7 +45,7 @@ impl<Half, T> Side<Half, T> {
         Self { half: Some(half), operation: None }
     }
 
-    /// The outcome of the operation; `None`: there is none.
+    /// Polls the pending operation; `None` if there is none.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Option<T>>> {
         let Some(operation) = &mut self.operation else { return Poll::Ready(Ok(None)) };
         let (half, outcome) = ready!(operation.as_mut().poll(context));
@@ -61,7 +61,7 @@ impl Socket {
         Self { reader, writer, input: Vec::new(), taken: 0, handle, sending: None }
     }
 
-    /// Takes at most so many bytes of what comes; none at the end.
+    /// Consumes up to `size_max` bytes. Returns an empty slice at EOF.
     pub(super) fn poll_take(
         &mut self,
         context: &mut Context<'_>,
@@ -81,7 +81,7 @@ impl Socket {
     }
 }
 
-/// An empty buffer for the read after this one.
+/// Returns an empty buffer for the next read.
 fn next_buffer(mut last: Vec<u8>) -> Vec<u8> {
     let is_filled = last.len() == last.capacity();
     let size = if is_filled { 4 * last.len() } else { 0 }.clamp(READ_SIZE_MIN, READ_SIZE_MAX);
@@ -129,7 +129,7 @@ impl Write for Socket {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
 
-    /// What is copied leaves with the next write or flush, and an error is told there.
+    /// Copied bytes are sent by the next write or flush, which also reports any error.
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -140,7 +140,7 @@ impl Write for Socket {
         let size: usize = parts.iter().map(|part| part.len()).sum();
         if let Some(half) = self.writer.half.as_ref().filter(|_| size > COPY_SIZE_MAX) {
             match sys::send_parts(half, parts) {
-                // The send of a copy waits for room.
+                // Fall back to a copied send, which waits for buffer space.
                 Err(error) if is_passing(&error) => {}
                 outcome => return Poll::Ready(outcome),
             }
@@ -163,7 +163,7 @@ impl Write for Socket {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.as_mut().poll_flush(context))?;
-        // That sends FIN.
+        // Dropping the write half sends FIN.
         self.writer.half = None;
         Poll::Ready(Ok(()))
     }

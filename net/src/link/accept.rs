@@ -1,4 +1,4 @@
-//! Links that others dial, from the answer to their hello on.
+//! Incoming links: the handshake after the hello, then request handling.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -30,11 +30,11 @@ pub(crate) struct Accepted {
     info: HelloInfo,
     wire: Rc<Wire>,
     is_over: Cell<bool>,
-    /// Envelopes of an incarnation that this shard has no bundle to yet. What they say of it must
-    /// come after the word that it is there.
+    /// Envelopes from an incarnation to which this shard has no bundle yet. They must be delivered
+    /// after its `PeerState::Up`.
     held: RefCell<Vec<Bytes>>,
     held_size: Cell<usize>,
-    /// Keeps its node id from others.
+    /// Prevents other incarnations from using the node ID.
     _held: Held,
 }
 
@@ -47,13 +47,13 @@ impl Accepted {
         self.info.incarnation
     }
 
-    /// Whether a member's dialler has sent nothing for so long.
+    /// Whether a member's link has been idle for `silence_ms`.
     pub(crate) fn is_silent(&self, now_ms: u64, silence_ms: u64) -> bool {
         let is_bundle = self.info.purpose == Purpose::Bundle;
         is_bundle && now_ms > self.wire.heard_ms() + silence_ms
     }
 
-    /// Cuts it off; nothing more of it is taken.
+    /// Closes the link and discards further input.
     pub(crate) fn end(&self) {
         self.is_over.set(true);
         self.held.borrow_mut().clear();
@@ -68,7 +68,7 @@ impl Accepted {
         ShardAddr { node: self.info.node, shard: ShardId(self.info.shard) }
     }
 
-    /// Queues a response. A peer that does not take its responses loses the link.
+    /// Queues a response. Closes the link if the peer is not reading its responses.
     fn respond(wire: &Rc<Wire>, frame: &Frame, size_max: usize) {
         let size = frame.body_size();
         if size > size_max {
@@ -90,7 +90,7 @@ impl Accepted {
 }
 
 impl Inner {
-    /// What the first frame says is right or wrong by itself.
+    /// Runs the checks that need only the hello. Returns the negotiated version.
     fn judge_hello(&self, hello: &Hello, address: SocketAddr) -> Result<u8, Refusal> {
         let version =
             hello.version().ok_or_else(|| no_version(hello.version_min, hello.version_max))?;
@@ -116,8 +116,8 @@ impl Inner {
         Ok(version)
     }
 
-    /// Takes a new link in. An older one of the same shard is over: nothing of it may come after
-    /// what comes on the new one.
+    /// Registers a link and closes any older one from the same shard, so that old frames cannot
+    /// follow new ones.
     fn take_in(&self, accepted: &Rc<Accepted>) {
         self.flush_intake(accepted.node());
         let mut all = self.accepted.borrow_mut();
@@ -142,7 +142,7 @@ impl Inner {
         self.handle.counters().links_accepted.set(all.len() as u64);
     }
 
-    /// What came on a node's links before it was a peer counts too.
+    /// Attributes to a new peer the traffic of links that it opened earlier.
     pub(crate) fn count_accepted_at(&self, node: NodeId, traffic: &Rc<Traffic>) {
         for accepted in self.accepted.borrow().iter() {
             if accepted.info.purpose == Purpose::Bundle && accepted.node() == node {
@@ -151,7 +151,7 @@ impl Inner {
         }
     }
 
-    /// Cuts off links that a node's shards have dialled.
+    /// Closes the matching incoming links of a node.
     pub(crate) fn end_accepted(&self, node: NodeId, which: impl Fn(&Accepted) -> bool) {
         self.flush_intake(node);
         for accepted in self.accepted.borrow().iter() {
@@ -162,7 +162,7 @@ impl Inner {
         }
     }
 
-    /// Hands over what was held until the incarnation was known.
+    /// Delivers the envelopes buffered while the incarnation was unknown.
     pub(crate) fn release_held(self: &Rc<Self>, node: NodeId, incarnation: u64) {
         let all = self.accepted.borrow().clone();
         for accepted in all {
@@ -176,7 +176,7 @@ impl Inner {
         }
     }
 
-    /// Whether this shard has told of the incarnation, or will never do so.
+    /// Whether this shard has reported the incarnation as up, or never will.
     fn is_known(&self, node: NodeId, incarnation: u64) -> bool {
         let peers = self.peers.borrow();
         peers.get(&node).is_none_or(|peer| peer.incarnation == Some(incarnation))
@@ -237,7 +237,6 @@ impl Inner {
     }
 }
 
-/// How a handshake ends without a link.
 enum NoLink {
     Refused(Refusal),
     Gone(WireError),
@@ -255,7 +254,7 @@ impl From<Refusal> for NoLink {
     }
 }
 
-/// Answers a hello, and then requests and pings until the link ends.
+/// Completes the handshake, then serves requests and pings until the link closes.
 pub(crate) async fn serve(inner: Rc<Inner>, fuse: Rc<Fuse>, greeted: Greeted, greeting: Greeting) {
     let Greeted { stream, address, hello, session } = greeted;
     let settings = &inner.settings;
@@ -272,7 +271,7 @@ pub(crate) async fn serve(inner: Rc<Inner>, fuse: Rc<Fuse>, greeted: Greeted, gr
             inner.handle.counters().link_refusals.add(1);
             let node = Hello::decode(&hello).map_or(0, |hello| hello.side.node.0);
             if refusal.code == RefusalCode::Later {
-                // One of the two begins.
+                // One of the nodes is still starting.
                 tracing::debug!(%address, node, %refusal, "a link is to come later");
             } else {
                 inner.tell_of_stranger(address, &format!("node {node} hears: {refusal}"));

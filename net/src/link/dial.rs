@@ -1,4 +1,4 @@
-//! Opening links: look the host up, connect, say hello.
+//! Outgoing links: DNS resolution, connection and handshake.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -32,10 +32,10 @@ use super::{
 };
 use crate::{probe::DriverKind, rt};
 
-/// Addresses of one host that are tried.
+/// Maximum addresses tried per host.
 const ADDRESS_COUNT_MAX: usize = 4;
 
-/// Why a link did not come about.
+/// A failure to establish a link.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
     #[error("{address}: {source}")]
@@ -50,21 +50,19 @@ pub(crate) enum DialError {
     Mixed,
 }
 
-/// A link that is open.
 pub(crate) struct Open {
     pub(crate) wire: Rc<Wire>,
     pub(crate) reading: Reading,
     pub(crate) info: HelloInfo,
 }
 
-/// What is dialled.
 #[derive(Clone)]
 struct Dial {
     wanted: u16,
     expected: Option<NodeId>,
     purpose: Purpose,
     traffic: Rc<Traffic>,
-    /// Whose certificate is wanted, with TLS.
+    /// The name required in the peer's TLS certificate.
     name: Option<ServerName<'static>>,
 }
 
@@ -84,7 +82,7 @@ pub(crate) async fn bundle(
     };
     let (first, address) = open(inner, address, &dial).await?;
     let info = first.info;
-    // Each in a task of its own, so that all are under way at once and none is dropped.
+    // Separate tasks run the handshakes concurrently and are never cancelled.
     let others = Waiters::default();
     let mut waiting = Vec::new();
     for wanted in 1..info.shard_count {
@@ -110,7 +108,7 @@ pub(crate) async fn bundle(
     if is_same { Ok(opens) } else { Err(DialError::Mixed) }
 }
 
-/// Carries one control message to an address.
+/// Sends one control message to an address.
 pub(crate) async fn control(inner: Rc<Inner>, address: String, body: Bytes, ticket: u64) {
     let opened = match inner.peer_name(&address) {
         Ok(name) => {
@@ -160,8 +158,7 @@ async fn open(
     Err(trouble)
 }
 
-/// The addresses of host:port. What is no address already is looked up on a thread of its own:
-/// that may take seconds.
+/// Resolves host:port. DNS lookups run on a separate thread because they can take seconds.
 async fn look_up(inner: &Rc<Inner>, address: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
@@ -171,7 +168,7 @@ async fn look_up(inner: &Rc<Inner>, address: &str) -> io::Result<Vec<SocketAddr>
     let (ticket, waiting) = inner.lookups.wait();
     std::thread::Builder::new().name("look-up".to_owned()).spawn(move || {
         let result = address.to_socket_addrs().map(Iterator::collect);
-        // Nobody waits any more when the shard has ended.
+        // The shard may have stopped.
         let _ = door.put(Arrival::Resolved { ticket, result });
     })?;
     waiting.await
@@ -211,13 +208,12 @@ async fn open_at(inner: &Rc<Inner>, address: SocketAddr, dial: &Dial) -> Result<
     }
 }
 
-/// What TLS finds wrong is told as a refusal is: it stays until somebody changes something.
+/// Reports a TLS error as a rejection, because it persists until the configuration changes.
 fn tls_refused(address: &dyn fmt::Display, fault: &TlsFault) -> DialError {
     DialError::Refused(Refusal::new(RefusalCode::Tls, format!("{address}: {fault}")))
 }
 
-/// Connects. It is the socket that is shut down when the time is over, not the waiting that is
-/// given up.
+/// Connects. A timeout shuts the socket down instead of cancelling the operation.
 async fn connect(inner: &Inner, address: SocketAddr) -> io::Result<(TcpStream, Rc<Fuse>)> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_nonblocking(true)?;
@@ -235,9 +231,9 @@ async fn connect(inner: &Inner, address: SocketAddr) -> io::Result<(TcpStream, R
     if let Some(error) = second.take_error()? {
         return Err(error);
     }
-    // Fails when the time was over.
+    // Fails after a timeout.
     second.peer_addr().map_err(|_| io::ErrorKind::TimedOut)?;
-    // io_uring waits by itself only on sockets in blocking mode.
+    // io_uring waits for readiness only on blocking sockets.
     second.set_nonblocking(inner.handle.0.driver == DriverKind::Epoll)?;
     Ok((stream, fuse))
 }
@@ -316,7 +312,7 @@ async fn say_hello(
         Purpose::Control => Ok(()),
     });
     if let Err(refusal) = verdict {
-        // So that the other side's log has it too.
+        // Let the peer log the reason too.
         wire.queue(&Frame::Refusal(refusal.clone())).map_err(failed)?;
         return Err(DialError::Refused(refusal));
     }
@@ -329,7 +325,7 @@ async fn say_hello(
 }
 
 impl Inner {
-    /// The name that a peer's certificate must bear.
+    /// The name required in a peer's certificate.
     fn peer_name(&self, address: &str) -> Result<Option<ServerName<'static>>, DialError> {
         if self.settings.tls.is_none() {
             return Ok(None);
@@ -351,14 +347,14 @@ impl Inner {
         }
     }
 
-    /// How far this node's disk is, and that of another.
+    /// This node's disk position and the last known position of `other`.
     pub(crate) fn disks(&self, other: Option<NodeId>) -> Disks {
         let gatekeeper = self.identity.gatekeeper();
         let other = other.map_or(0, |other| gatekeeper.disk_of(other));
         Disks { own: gatekeeper.disk(), other }
     }
 
-    /// What must be the same on both sides.
+    /// Rejects a peer from a different cluster.
     pub(crate) fn judge_side(&self, side: &Side, disks: &Disks) -> Result<(), Refusal> {
         let (own, other) = (self.identity.cluster_id(), side.cluster_id);
         if own != 0 && other != 0 && own != other {
@@ -376,7 +372,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Slots must be the same, too. A node that has nothing yet takes over those of the others.
+    /// Requires equal Raft group counts. A node without data adopts its peers' count.
     pub(crate) fn judge_slot_count(&self, side: &Side) -> Result<(), Refusal> {
         let (own, other) = (self.settings.slot_count, side.slot_count);
         if own != other {
@@ -413,7 +409,6 @@ impl Inner {
     }
 }
 
-/// The refusal of a version.
 pub(crate) fn no_version(min: u8, max: u8) -> Refusal {
     let text = format!(
         "link versions {min} to {max} are spoken on one side and {VERSION_MIN} to {VERSION_MAX} on \
@@ -422,7 +417,6 @@ pub(crate) fn no_version(min: u8, max: u8) -> Refusal {
     Refusal::new(RefusalCode::Version, text)
 }
 
-/// The refusal of a node with another secret.
 pub(crate) fn other_secret(a: NodeId, b: NodeId) -> Refusal {
     let text = format!(
         "nodes {} and {} have different secrets: set the same WK_CLUSTER_SECRET on all nodes",
@@ -431,7 +425,6 @@ pub(crate) fn other_secret(a: NodeId, b: NodeId) -> Refusal {
     Refusal::new(RefusalCode::Secret, text)
 }
 
-/// The refusal of a node without a secret.
 pub(crate) fn no_secret(node: NodeId) -> Refusal {
     let text = format!(
         "node {} has no secret: set the WK_CLUSTER_SECRET that the other nodes have",

@@ -1,19 +1,19 @@
-//! The frames of a link, without I/O.
+//! Link frame encoding and decoding, without I/O.
 //!
 //! ```text
 //!   length u32 | kind u8 | body          little-endian; `length` counts kind and body
 //! ```
 //!
-//! | kind | from | body |
+//! | Kind | Sender | Body |
 //! |---|---|---|
 //! | Hello, Proof | dialer | see [`super::hello`] |
 //! | Challenge, Welcome | acceptor | see [`super::hello`] |
-//! | Refusal | either | code u8, text |
-//! | Ping | dialer | the dialer's clock u64, how far its disk is u64, its run 2 × u64 (older releases leave these out) |
-//! | Pong | acceptor | what the ping held |
-//! | RaftRequest, ControlRequest | dialer | id u64, (group u16,) bytes |
-//! | RaftResponse, ControlResponse | acceptor | the request's id u64, bytes |
-//! | Envelopes | dialer | what the sender encoded, one after the other |
+//! | Rejection | either | code u8, message |
+//! | Ping | dialer | clock u64, then (except in older releases) disk position u64, run ID 2 × u64 |
+//! | Pong | acceptor | the ping's clock |
+//! | RaftRequest, ControlRequest | dialer | ID u64, (group u16,) bytes |
+//! | RaftResponse, ControlResponse | acceptor | request ID u64, bytes |
+//! | Envelopes | dialer | concatenated encoded envelopes |
 //! | Fragment (version 2) | dialer | stream u8, the next bytes of that stream's frames |
 
 use bytes::Bytes;
@@ -24,12 +24,13 @@ use super::hello::Refusal;
 pub(crate) const HEAD_SIZE: usize = 5;
 /// The largest frame of a handshake.
 pub(crate) const HANDSHAKE_SIZE_MAX: usize = 4096;
-/// From this size on a frame is given away with the buffer that it was read into.
+/// Frames of at least this size take over the read buffer instead of being copied.
 const LARGE_SIZE: usize = 64 << 10;
 /// Memory that an idle reader keeps.
 const KEEP_SIZE_MAX: usize = 64 << 10;
 
-/// What a frame is: see the table of the module. The numbers are the wire's and never get another meaning.
+/// The frame type; see the module documentation. The values are part of the wire format and are
+/// never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -48,33 +49,33 @@ pub enum Kind {
     Fragment = 13,
 }
 
-/// A frame as it came.
+/// A decoded frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// Who dials, as [`super::hello::Hello`] reads it.
+    /// An encoded [`super::hello::Hello`].
     Hello(Bytes),
-    /// Who accepts, as [`super::hello::Challenge`] reads it.
+    /// An encoded [`super::hello::Challenge`].
     Challenge(Bytes),
     /// The dialer's proof; empty when none is needed.
     Proof(Bytes),
     /// The link is open.
     Welcome,
-    /// The link is not wanted; it is closed.
+    /// The link is rejected and will be closed.
     Refusal(Refusal),
-    /// Are you there?
+    /// A heartbeat.
     Ping {
         /// The dialer's clock.
         time_ms: u64,
-        /// How far its disk is; 0: it does not say.
+        /// The dialer's disk position, or 0 if not reported.
         disk: u64,
         /// See [`super::Gatekeeper::run`].
         run: [u64; 2],
     },
-    /// Yes.
+    /// Acknowledges a ping.
     Pong(u64),
     /// A raft frame for a group.
     RaftRequest {
-        /// Names the request on this link.
+        /// The request ID, unique per link.
         id: u64,
         group: u16,
         /// The frame.
@@ -82,7 +83,7 @@ pub enum Frame {
     },
     /// Its response.
     RaftResponse {
-        /// Names the request.
+        /// The request ID.
         id: u64,
         /// The response.
         body: Bytes,
@@ -91,14 +92,14 @@ pub enum Frame {
     Envelopes(Bytes),
     /// A control message.
     ControlRequest {
-        /// Names the request on this link.
+        /// The request ID, unique per link.
         id: u64,
         /// The message.
         body: Bytes,
     },
     /// Its response.
     ControlResponse {
-        /// Names the request.
+        /// The request ID.
         id: u64,
         /// The response.
         body: Bytes,
@@ -107,10 +108,10 @@ pub enum Frame {
     Fragment { stream: u8, bytes: Bytes },
 }
 
-/// Why the bytes of a peer are no frames. The link is closed.
+/// A framing error, which closes the link.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// A length over the bound, found before memory was taken for it.
+    /// The length exceeds the limit. Detected before allocation.
     #[error("a frame of {size} bytes, more than {max}")]
     TooLarge { size: usize, max: usize },
     /// A frame without a kind.
@@ -122,7 +123,7 @@ pub enum FrameError {
     /// A body that is shorter than its kind needs.
     #[error("a frame of kind {0:?} that is too short")]
     Short(Kind),
-    /// Something that this side of a link does not take at this time.
+    /// The frame is invalid in this role or state.
     #[error("a frame of kind {0:?} out of place")]
     OutOfPlace(Kind),
 }
@@ -221,7 +222,7 @@ impl Frame {
         });
     }
 
-    /// The bytes of its body that are not its own.
+    /// The size of the opaque payload.
     pub(crate) fn body_size(&self) -> usize {
         match self {
             Self::Hello(body)
@@ -237,7 +238,6 @@ impl Frame {
         }
     }
 
-    /// Whether it is one of Raft's.
     pub(crate) fn is_raft(&self) -> bool {
         matches!(self, Self::RaftRequest { .. } | Self::RaftResponse { .. })
     }
@@ -295,7 +295,7 @@ fn put(out: &mut Vec<u8>, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
     finish(out, start);
 }
 
-/// Cuts a stream of bytes into frames.
+/// Splits a byte stream into frames.
 #[derive(Debug)]
 pub struct FrameReader {
     buffer: Vec<u8>,
@@ -310,18 +310,16 @@ impl FrameReader {
         Self { buffer: Vec::new(), start: 0, size_max }
     }
 
-    /// Changes the bound.
     pub(crate) fn set_size_max(&mut self, size_max: usize) {
         self.size_max = size_max;
     }
 
-    /// Bytes that are held.
     pub fn held_size(&self) -> usize {
         self.buffer.len() - self.start
     }
 
-    /// Adds bytes that came. Call [`FrameReader::next`] until it has nothing, so that a length over
-    /// the bound is found before more is read.
+    /// Appends received bytes. Call [`FrameReader::next`] until it returns `None`, so that an
+    /// oversized frame is detected before more is read.
     pub fn push(&mut self, bytes: &[u8]) {
         if self.start > 0 {
             self.buffer.drain(..self.start);
@@ -330,7 +328,7 @@ impl FrameReader {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next whole frame. After an error the stream is of no use.
+    /// Returns the next complete frame. The stream is unusable after an error.
     #[expect(clippy::should_implement_trait, reason = "a Result of an Option, as parsers have it")]
     pub fn next(&mut self) -> Result<Option<Frame>, FrameError> {
         let held = self.buffer.get(self.start..).unwrap_or_default();
@@ -350,13 +348,13 @@ impl FrameReader {
             let bytes = Bytes::from(std::mem::replace(&mut self.buffer, rest));
             return Frame::decode(bytes.slice(4..)).map(Some);
         }
-        // A copy, so that a small frame that is kept does not keep a whole read alive.
+        // Copy, so that retaining a small frame does not pin the whole read buffer.
         let frame = Frame::decode(Bytes::copy_from_slice(bytes))?;
         self.start += 4 + size;
         Ok(Some(frame))
     }
 
-    /// Forgets what was read, and gives memory back after a burst.
+    /// Discards consumed bytes and releases memory after a burst.
     fn rest(&mut self) {
         if self.start == self.buffer.len() {
             self.buffer.clear();
@@ -391,7 +389,7 @@ mod tests {
         ]
     }
 
-    /// Golden bytes: another version reads them.
+    /// Golden bytes: other releases depend on this encoding.
     #[test]
     fn a_frame_is_its_length_its_kind_and_its_body() {
         let mut out = Vec::new();

@@ -1,5 +1,5 @@
-//! Times after which a socket is shut down. A connect or a read is never given up by dropping it:
-//! it ends when its socket does.
+//! Socket deadlines. Connects and reads are never cancelled; they fail when the socket is shut
+//! down.
 
 use std::{
     cell::{Cell, RefCell},
@@ -9,15 +9,15 @@ use std::{
 
 use socket2::Socket;
 
-/// A socket that is shut down when its time is over, unless that is taken back. Reads and
-/// connects that wait on it end then.
+/// Shuts a socket down at a deadline unless it is cleared first, which fails pending reads and
+/// connects.
 pub(crate) struct Fuse {
     pub(super) socket: Socket,
     deadline_ms: Cell<Option<u64>>,
 }
 
 impl Fuse {
-    /// A second descriptor of a socket.
+    /// Takes a duplicate of the socket's descriptor.
     pub(crate) fn new(socket: Socket) -> Rc<Self> {
         Rc::new(Self { socket, deadline_ms: Cell::new(None) })
     }
@@ -27,7 +27,7 @@ impl Fuse {
     }
 
     pub(crate) fn blow(&self) {
-        // It may have gone by itself.
+        // The peer may already have closed.
         let _ = self.socket.shutdown(Shutdown::Both);
     }
 
@@ -38,7 +38,7 @@ impl Fuse {
     }
 }
 
-/// The fuses of a shard.
+/// All socket deadlines of a shard.
 #[derive(Default)]
 pub(crate) struct Fuses(RefCell<Vec<Weak<Fuse>>>);
 
@@ -47,7 +47,7 @@ impl Fuses {
         self.0.borrow_mut().push(Rc::downgrade(fuse));
     }
 
-    /// Shuts down what is late.
+    /// Shuts down sockets whose deadline has passed.
     pub(crate) fn sweep(&self, now_ms: u64) {
         self.0.borrow_mut().retain(|fuse| match fuse.upgrade() {
             Some(fuse) => {

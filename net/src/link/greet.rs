@@ -1,7 +1,7 @@
-//! Sockets on the port of the links, up to the hello, and the hand-over to the wanted shard.
+//! Accepts sockets on the cluster port, reads the hello and passes each socket to its target shard.
 //!
-//! With TLS its handshake is here too: the hello comes inside. A link that is plain where TLS is
-//! wanted, or the other way round, is told so, in plain.
+//! The TLS handshake also happens here, since it precedes the hello. If only one side uses TLS, the
+//! rejection is sent in plaintext.
 
 use std::{
     net::{self, Shutdown, SocketAddr},
@@ -31,13 +31,12 @@ use crate::{
     sys,
 };
 
-/// How long the refused may take to close.
+/// How long a rejected peer has to close.
 const LINGER_MS: u64 = 1_000;
-/// Strangers that speak TLS where it is not spoken, or do not where it is, are told of once in so
-/// long: they try again and again.
+/// Minimum interval between warnings about rejected peers, which retry continuously.
 const STRANGER_PAUSE_MS: u64 = 10_000;
 
-/// Takes sockets of the links' port.
+/// Accepts sockets on the cluster port.
 pub(crate) struct Doorman(pub(crate) Weak<Inner>);
 
 impl Accept for Doorman {
@@ -51,7 +50,7 @@ impl Accept for Doorman {
     }
 }
 
-/// One of the sockets that have not said hello yet.
+/// Counts a socket against the concurrent handshake limit.
 pub(crate) struct Greeting(Rc<Inner>);
 
 impl Greeting {
@@ -72,7 +71,7 @@ impl Drop for Greeting {
     }
 }
 
-/// A socket that has said hello.
+/// A socket whose hello has been received.
 pub(crate) struct Greeted {
     pub(crate) stream: TcpStream,
     pub(crate) address: SocketAddr,
@@ -81,23 +80,22 @@ pub(crate) struct Greeted {
     pub(crate) session: Option<Session>,
 }
 
-/// Why there is no hello.
+/// A failure to receive a hello.
 enum NoHello {
-    /// Whatever it was, it is of no interest.
+    /// Invalid input or a disconnect; needs no response.
     Nothing,
-    /// TLS failed; the session may have a last word.
+    /// TLS failed. The session may have an alert to send.
     Fault(Session, TlsFault),
-    /// It speaks TLS and this node does not, or the other way round.
+    /// Only one side uses TLS.
     Stranger {
-        /// For the log of this node.
+        /// The message for the local log.
         ours: &'static str,
-        /// For that of the other.
+        /// The message for the peer's log.
         theirs: &'static str,
     },
 }
 
-/// Reads a hello and brings the socket to the shard that it wants. Whatever else comes, the
-/// socket is closed.
+/// Reads a hello and passes the socket to its target shard. Closes it on any other input.
 async fn greet(inner: Rc<Inner>, mut stream: TcpStream, address: SocketAddr) {
     let Some(greeting) = Greeting::new(&inner) else {
         inner.handle.counters().link_refusals.add(1);
@@ -128,12 +126,12 @@ async fn greet(inner: Rc<Inner>, mut stream: TcpStream, address: SocketAddr) {
         && let Some(door) = inner.identity.door(wanted)
     {
         let stream = net::TcpStream::from(second);
-        // When that shard is not there yet or has too much to do, the dialer tries again.
+        // If the shard has not started or its mailbox is full, the dialer retries.
         let _ = door.put(Arrival::Socket(Caller { stream, address, hello, session }));
     }
 }
 
-/// Reads once; `None`: it is over.
+/// Reads once. Returns `None` on EOF or error.
 async fn read(stream: &mut TcpStream, mut buffer: Vec<u8>) -> Option<Vec<u8>> {
     loop {
         let result;
@@ -147,7 +145,7 @@ async fn read(stream: &mut TcpStream, mut buffer: Vec<u8>) -> Option<Vec<u8>> {
     }
 }
 
-/// The body of the first frame, if that is a hello and nothing else came, and its TLS.
+/// Returns the hello's body and the TLS session. The hello must be the only frame received.
 async fn read_hello(
     inner: &Inner,
     stream: &mut TcpStream,
@@ -167,14 +165,14 @@ async fn read_hello(
         }
         (true, None) => Err(NoHello::Stranger { ours: OTHER_IS_TLS, theirs: OTHER_IS_PLAIN }),
         (false, Some(_)) => {
-            // Garbage is answered with nothing.
+            // Do not respond to invalid input.
             read_plain_hello(stream, &begin, buffer).await?;
             Err(NoHello::Stranger { ours: OTHER_IS_PLAIN, theirs: OTHER_IS_TLS })
         }
     }
 }
 
-/// A hello, if there is one and nothing behind it.
+/// Returns the hello if it is complete. Trailing bytes are an error.
 fn take_hello(reader: &mut FrameReader) -> Result<Option<Bytes>, NoHello> {
     match reader.next().map_err(|_| NoHello::Nothing)? {
         Some(Frame::Hello(body)) if reader.held_size() == 0 => Ok(Some(body)),
@@ -221,7 +219,7 @@ async fn read_sealed_hello(
     }
 }
 
-/// Sends what TLS has to say.
+/// Sends pending TLS records.
 async fn say(stream: &mut TcpStream, session: &mut Session) -> Option<()> {
     let mut out = Vec::new();
     session.pull(&mut out).ok()?;
@@ -252,7 +250,7 @@ impl Inner {
         rt::spawn(serve(Rc::clone(self), fuse, greeted, greeting));
     }
 
-    /// Ends a socket that has not said hello.
+    /// Closes a socket that sent no valid hello.
     async fn turn_away(
         &self,
         mut stream: TcpStream,
@@ -281,8 +279,8 @@ impl Inner {
         }
     }
 
-    /// Sends a refusal, and waits for the other end to close: who closes while something is unread
-    /// takes back what was sent last.
+    /// Sends a rejection and waits for the peer to close. Closing with unread input would reset the
+    /// connection and could discard the rejection.
     pub(crate) async fn refuse(&self, wire: &Rc<Wire>, reading: &mut Reading, refusal: Refusal) {
         let _ = wire.queue(&Frame::Refusal(refusal));
         wire.finish();
@@ -290,9 +288,9 @@ impl Inner {
         wire.read_out(reading).await;
     }
 
-    /// The same for what is no link yet.
+    /// Performs a lingering close on a socket that is not yet a link.
     async fn linger(&self, stream: &mut TcpStream, fuse: &Fuse) {
-        // It may have gone by itself.
+        // The peer may already have closed.
         let _ = fuse.socket.shutdown(Shutdown::Write);
         fuse.set(Some(self.now_ms() + LINGER_MS));
         let mut buffer = Vec::with_capacity(HANDSHAKE_SIZE_MAX);

@@ -1,50 +1,50 @@
-//! How a link begins: who is there, and whether both know the secret.
+//! Handshake messages: peer identification and mutual authentication with the cluster secret.
 //!
 //! ```text
 //!   dialer                                     acceptor
-//!     Hello (who, wanted shard, nonce) ──────────►
-//!     ◄────────── Challenge (who, nonce, its proof)   or Refusal
+//!     Hello (identity, target shard, nonce) ─────►
+//!     ◄───────── Challenge (identity, nonce, proof)   or Rejection
 //!     Proof ─────────────────────────────────────►
-//!     ◄────────────────────────────────── Welcome     or Refusal
+//!     ◄────────────────────────────────── Welcome     or Rejection
 //! ```
 //!
-//! A proof is HMAC-SHA256 with the secret over a label, the Hello and the Challenge, so neither
-//! side's proof is of use on another link or in the other direction. Nothing is sent before it was
-//! asked for. Fields are only ever added at the end, and readers skip what they do not know: so
-//! every version can read the hello of every other, and the lower of both is spoken.
+//! A proof is an HMAC-SHA256, keyed with the secret, over a role label, the Hello and the
+//! Challenge. It cannot be replayed on another link or reflected. The sides strictly alternate.
+//! Fields are only appended and readers ignore trailing bytes, so every version can parse every
+//! hello. The link uses the lower version.
 
 use bytes::Bytes;
 use hmac::{Hmac, Mac};
 use jindou_core::id::NodeId;
 use sha2::Sha256;
 
-/// What a hello begins with.
+/// The first bytes of a hello.
 pub const MAGIC: [u8; 4] = *b"JNDU";
-/// The oldest version that this node speaks.
+/// The oldest supported link version.
 pub const VERSION_MIN: u8 = 1;
-/// The newest.
+/// The newest supported link version.
 pub const VERSION_MAX: u8 = 2;
 /// The first version with fragments.
 pub(crate) const VERSION_FRAGMENTS: u8 = 2;
-/// A refusal's text is cut to this many bytes.
+/// Rejection messages are truncated to this size.
 const TEXT_SIZE_MAX: usize = 1024;
 /// HMAC-SHA256.
 pub(crate) const PROOF_SIZE: usize = 32;
 
-/// What a link is for.
+/// The purpose of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Envelopes, raft frames and control messages of a member.
     Bundle,
-    /// One control message, also of a node that is no member yet.
+    /// A single control message, possibly from a non-member.
     Control,
 }
 
-/// One side, as it says itself.
+/// The identity claimed by one end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Side {
     pub node: NodeId,
-    /// Drawn at its start.
+    /// Generated randomly at startup.
     pub incarnation: u64,
     /// The shard at this end of the link.
     pub shard: u16,
@@ -52,63 +52,63 @@ pub struct Side {
     pub slot_count: u16,
     /// The cluster; 0 when the node does not know it yet.
     pub cluster_id: u64,
-    /// Whether it knows a secret.
+    /// Whether the node has a cluster secret.
     pub has_secret: bool,
     /// Used once.
     pub nonce: [u8; 32],
 }
 
-/// How far disks are, by the word of one side ([`super::Gatekeeper`]); 0: it does not know. Older releases say nothing.
+/// Disk positions reported by one side ([`super::Gatekeeper`]); 0 if unknown. Older releases omit
+/// them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Disks {
-    /// Its own.
+    /// The sender's position.
     pub own: u64,
-    /// That of the other side, as it has seen it last.
+    /// The receiver's position, as last seen by the sender.
     pub other: u64,
 }
 
 /// The first frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The oldest version that the dialer speaks.
+    /// The oldest version the dialer supports.
     pub version_min: u8,
-    /// The newest.
+    /// The newest version the dialer supports.
     pub version_max: u8,
-    /// What for.
     pub purpose: Purpose,
-    /// The shard of the acceptor's node that is wanted.
+    /// The shard to connect to on the accepting node.
     pub wanted: u16,
     /// The dialer.
     pub side: Side,
-    /// How far it, and the node that it wants, are.
+    /// Disk positions of the dialer and the target node.
     pub disks: Disks,
 }
 
-/// The acceptor's answer.
+/// The acceptor's response to a hello.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Challenge {
-    /// The version that is spoken from here on.
+    /// The negotiated version.
     pub version: u8,
     /// The acceptor.
     pub side: Side,
-    /// When both know a secret.
+    /// Present if both sides have a secret.
     pub proof: Option<[u8; 32]>,
-    /// How far it, and the dialer, are.
+    /// Disk positions of the acceptor and the dialer.
     pub disks: Disks,
 }
 
-/// What kind of refusal. The numbers are the wire's.
+/// The kind of rejection. The numeric codes are part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RefusalCode {
     /// No common version, or no hello at all.
     Version,
-    /// The dialer has reached itself.
+    /// The dialer connected to itself.
     Itself,
     /// A member of another cluster.
     Cluster,
-    /// Another number of slots.
+    /// The Raft group counts differ.
     SlotCount,
-    /// The node id belongs to another node that runs.
+    /// Another running node uses the node ID.
     InUse,
     /// Not a member, and not joining.
     NotMember,
@@ -116,11 +116,11 @@ pub enum RefusalCode {
     Secret,
     /// There is no such shard.
     NoSuchShard,
-    /// Somebody else lives at the address.
+    /// A different node listens at the address.
     OtherNode,
-    /// Refused for now.
+    /// A temporary rejection.
     Later,
-    /// One end speaks TLS and the other does not, or a certificate is not accepted.
+    /// Only one side uses TLS, or a certificate was rejected.
     Tls,
     /// From a newer version.
     Other(u8),
@@ -162,22 +162,20 @@ impl RefusalCode {
     }
 }
 
-/// Why a link is not wanted, and what to do about it, for the log of the refused.
+/// The reason and remedy for a rejected link, logged by the rejected node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Refusal {
-    /// The kind.
     pub code: RefusalCode,
     pub text: String,
 }
 
 impl Refusal {
-    /// A refusal with its sentence.
     pub fn new(code: RefusalCode, text: impl Into<String>) -> Self {
         Self { code, text: text.into() }
     }
 
-    /// Reads a frame's body. The text comes from a stranger: what is not printable is replaced.
+    /// Decodes a frame body. The message is untrusted, so control characters are replaced.
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
         let (&code, text) = body.split_first()?;
         let text = text.get(..TEXT_SIZE_MAX).unwrap_or(text);
@@ -193,7 +191,7 @@ impl Refusal {
     }
 }
 
-/// Takes fields off the front.
+/// A cursor for decoding fields.
 struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {
@@ -243,7 +241,7 @@ impl Side {
 }
 
 impl Disks {
-    /// How much its own has taken, for people: the upper bits count its lives.
+    /// The sender's write count, for display. Omits the upper bits, which count disk generations.
     pub(crate) fn writes(self) -> u64 {
         self.own & ((1 << 40) - 1)
     }
@@ -260,7 +258,7 @@ impl Disks {
 }
 
 impl Hello {
-    /// A frame's body.
+    /// Encodes the frame body.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.extend_from_slice(&MAGIC);
@@ -275,7 +273,7 @@ impl Hello {
         out
     }
 
-    /// Reads a frame's body; `None`: not a hello.
+    /// Decodes a frame body. Returns `None` if it is not a hello.
     pub fn decode(body: &[u8]) -> Option<Self> {
         let mut fields = Fields(body);
         if fields.array()? != MAGIC {
@@ -295,7 +293,7 @@ impl Hello {
         })
     }
 
-    /// The version that both speak.
+    /// The newest version that both sides support.
     pub fn version(&self) -> Option<u8> {
         let version = self.version_max.min(VERSION_MAX);
         (version >= self.version_min && version >= VERSION_MIN).then_some(version)
@@ -303,7 +301,7 @@ impl Hello {
 }
 
 impl Challenge {
-    /// A frame's body: room for the proof, then what it covers.
+    /// Encodes the frame body: the proof field, then the fields it covers.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![u8::from(self.proof.is_some())];
         out.extend_from_slice(&self.proof.unwrap_or_default());
@@ -346,7 +344,7 @@ pub(crate) fn history_in(body: &[u8], fixed_size: usize) -> &[u8] {
     fields.u16().and_then(|size| fields.0.get(..usize::from(size))).unwrap_or_default()
 }
 
-/// Which side proves.
+/// The role that produces a proof.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Prover {
     Dialer,
@@ -354,7 +352,7 @@ pub(crate) enum Prover {
 }
 
 impl Prover {
-    /// What stands in front of the hello, so that no proof passes for one of the other side.
+    /// The domain separation label, which prevents reflecting a proof.
     fn label(self) -> &'static [u8] {
         match self {
             Self::Dialer => b"jindou link dialer 1",
@@ -369,18 +367,18 @@ pub(crate) fn keyed(secret: &[u8]) -> Hmac<Sha256> {
     Hmac::new_from_slice(secret).expect("any size of key")
 }
 
-/// The bodies as they crossed the link, so that fields of newer versions are covered too.
+/// Hashes the bodies as transmitted, so that fields from newer versions are covered.
 fn mac(secret: &[u8], prover: Prover, hello: &[u8], challenge: &[u8]) -> Hmac<Sha256> {
     let mut mac = keyed(secret);
     mac.update(prover.label());
-    // With its size, so that there is one way only to read the whole.
+    // The length prefix makes the input unambiguous.
     mac.update(&(hello.len() as u64).to_le_bytes());
     mac.update(hello);
     mac.update(Challenge::covered(challenge));
     mac
 }
 
-/// That `prover` knows the secret. `hello` and `challenge` are bodies.
+/// Computes the proof that `prover` knows the secret. `hello` and `challenge` are frame bodies.
 pub(crate) fn prove(
     secret: &[u8],
     prover: Prover,
@@ -390,7 +388,7 @@ pub(crate) fn prove(
     mac(secret, prover, hello, challenge).finalize().into_bytes().into()
 }
 
-/// Whether `proof` is `prover`'s. Takes the same time whatever it is.
+/// Verifies a proof in constant time.
 pub(crate) fn is_proof(
     secret: &[u8],
     prover: Prover,
@@ -407,7 +405,7 @@ mod tests {
 
     use super::*;
 
-    /// Of a hello of the first release.
+    /// The size of a hello in the first release.
     const OLD_SIZE: usize = 9 + 8 + 8 + 2 + 2 + 2 + 8 + 1 + 32;
 
     fn hello() -> Hello {
@@ -429,7 +427,7 @@ mod tests {
         Challenge { version: 1, side: hello().side, proof, disks: hello().disks }
     }
 
-    /// Golden bytes: another version reads them.
+    /// Golden bytes: other releases depend on this encoding.
     #[test]
     fn a_hello_begins_with_magic_and_versions() {
         let bytes = hello().encode();
@@ -485,7 +483,7 @@ mod tests {
             is_proof(secret, prover, ours, theirs, &proof)
         };
         assert!(check(b"secret", Prover::Dialer, &ours, &theirs));
-        // The place of the proof itself is not covered.
+        // The proof field itself is not covered.
         assert!(check(b"secret", Prover::Dialer, &ours, &challenge(Some([1; 32])).encode()));
         assert!(!check(b"Secret", Prover::Dialer, &ours, &theirs));
         assert!(!check(b"secret", Prover::Acceptor, &ours, &theirs));

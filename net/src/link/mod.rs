@@ -1,28 +1,27 @@
-//! Links: the connections between the shards of different nodes.
+//! Links: connections between shards of different nodes.
 //!
 //! ```text
 //!   node A                                                     node B
-//!   shard 0 ──┬── link ── asks, envelopes, pings ──────────►  shard 0
-//!             │      ◄── answers, pongs ──
+//!   shard 0 ──┬── link ── requests, envelopes, pings ──────►  shard 0
+//!             │      ◄── responses, pongs ──
 //!             └── link ─────────────────────────────────────►  shard 1
 //!   shard 1 ──┬── …            each shard dials each shard of every peer
 //! ```
 //!
-//! The links of a shard to one node are its *bundle*. A bundle is up when all its links are open;
-//! when one fails, all are reset, the peer is told down, and they are dialled again. So between
-//! [`PeerState::Up`] and [`PeerState::Down`] the envelopes for a shard arrive in order, as do the frames
-//! of each Raft group, and neither continues after a loss. What is sent while there is no bundle is dropped.
+//! A shard's links to one node form a *bundle*, which is up when all of them are open. If one
+//! fails, all are reset and redialled, and the peer is reported down. Between [`PeerState::Up`] and
+//! [`PeerState::Down`], envelopes for a shard and frames of a Raft group therefore arrive in order
+//! and without gaps. Messages sent while the bundle is down are dropped.
 //!
-//! - Links are pinged; a peer that does not answer in time is down.
-//! - Pings and Raft overtake envelopes, at the sender (`output`) and at the receiver (`intake`).
-//! - Every frame and every output has a bound. A peer that does not read costs its own bundle.
-//! - One port per node: each shard accepts on it, reads the hello, and hands the socket over to the
-//!   shard that it wants.
-//! - Bodies are opaque: raft frames, control messages and encoded envelopes pass as they are.
+//! - A peer that does not respond to pings in time is down.
+//! - Pings and Raft overtake envelopes, at the sender (`output`) and the receiver (`intake`).
+//! - Frames and output queues are bounded. A peer that stops reading loses only its own bundle.
+//! - Each node has one port. Any shard accepts, reads the hello and passes the socket to the target
+//!   shard.
+//! - Raft frames, control messages and encoded envelopes are opaque to this module.
 //!
-//! With TLS the bytes of a link are sealed and opened in [`tls`]; all else is the same.
-//!
-//! Who may have links is decided in [`hello`], [`Identity`] and its [`Gatekeeper`].
+//! [`LinkTls`] adds encryption without changing the protocol. Authentication and admission are in
+//! [`hello`], [`Identity`] and its [`Gatekeeper`].
 
 mod accept;
 mod dial;
@@ -85,38 +84,38 @@ use crate::{
     rt,
 };
 
-/// Sockets and host names that may wait for a shard.
+/// Capacity of a shard's mailbox for sockets and DNS results.
 const ARRIVAL_COUNT_MAX: usize = 1024;
-/// Arrivals taken per turn.
+/// Mailbox messages handled per turn.
 const TAKE_COUNT_MAX: usize = 64;
 /// A link is congested when its envelopes wait longer than this.
 const CONGESTED_DELAY: Duration = Duration::from_millis(500);
 /// A link that holds less is not congested by the backlog of other links.
 const FAIR_SIZE: usize = 256 << 10;
 
-/// Who a node is, and the bounds and times of its links. Sizes in bytes, times in milliseconds.
+/// Node identity, link limits and timeouts. Sizes are in bytes, times in milliseconds.
 #[derive(Clone, Debug)]
 pub struct LinkSettings {
     pub node: NodeId,
-    /// Drawn at this start.
+    /// Generated randomly at startup.
     pub incarnation: u64,
     pub shard_count: u16,
     pub slot_count: u16,
-    /// Between two pings of a link between shards that have slots in common, or a little less.
+    /// Maximum ping interval between shards that share Raft groups.
     pub ping_ms: u64,
-    /// A peer that has not answered for longer is down at the next ping.
+    /// A peer that is unresponsive for longer is marked down at the next ping.
     pub timeout_ms: u64,
-    /// A link that was accepted and brings no ping for so long is closed.
+    /// Idle timeout for incoming links.
     pub silence_ms: u64,
-    /// A peer that has been down for so long is dead.
+    /// A peer that has been down this long is declared dead.
     pub dead_ms: u64,
-    /// How long connecting and saying hello may take together.
+    /// Timeout for connecting and handshaking together.
     pub handshake_ms: u64,
-    /// How long a control message to an address may take.
+    /// Timeout for a control message sent to an address.
     pub control_ms: u64,
-    /// Pauses between dials: the first, doubled up to the last.
+    /// Initial reconnect backoff. Doubles up to `backoff_max_ms`.
     pub pause_min_ms: u64,
-    /// See [`LinkSettings::pause_min_ms`].
+    /// Maximum reconnect backoff.
     pub pause_max_ms: u64,
     /// The largest frame.
     pub frame_size_max: usize,
@@ -124,11 +123,11 @@ pub struct LinkSettings {
     pub output_size_max: usize,
     /// Responses, or envelopes of an unknown incarnation, that may wait on an accepted link before it is closed.
     pub accepted_size_max: usize,
-    /// Sockets that have not said hello yet, per shard; further ones are closed at once.
+    /// Maximum concurrent handshakes per shard. Further sockets are closed immediately.
     pub greeting_count_max: usize,
-    /// Looked at when a socket comes; it holds no place.
+    /// Checked on accept. Links do not hold a permit.
     pub admission: Admission,
-    /// `None`: links are plain, and those with TLS are refused; else the other way round.
+    /// If set, plaintext links are rejected; otherwise TLS links are.
     pub tls: Option<LinkTls>,
 }
 
@@ -168,46 +167,46 @@ impl LinkSettings {
     }
 }
 
-/// Why something was not carried.
+/// A failure to send over a link.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LinkError {
     /// There is no bundle to that node now. Nothing was sent.
     #[error("node {} can't be reached", .0.0)]
     Unreachable(NodeId),
-    /// Over the bound. Nothing was sent, and it will never be.
+    /// The message exceeds the size limit. Nothing was sent, and a retry cannot succeed.
     #[error("{size} bytes, more than a link carries ({max})")]
     TooLarge { size: usize, max: usize },
-    /// The link failed. What was sent may have arrived.
+    /// The link failed. The message may have been delivered.
     #[error("the link failed: {0}")]
     Broken(String),
-    /// The other node refuses.
+    /// The peer rejected the link.
     #[error("refused: {0}")]
     Refused(Refusal),
 }
 
-/// Takes the response to a request, at once or later, on the shard's thread. Dropping it leaves the
-/// requester waiting.
+/// Sends the response to a request. May be called later, on the shard's thread. Dropping it leaves
+/// the requester waiting.
 pub type Responder = Box<dyn FnOnce(Bytes)>;
 
-/// What comes from links. Called on the shard's thread, also from within [`Links`]' own methods:
-/// so it must not call back into what called those, but queue (as [`Handle::push`] does).
+/// Callbacks for link events. They run on the shard's thread, possibly inside a [`Links`] method,
+/// so they must queue work (as [`Handle::push`] does) rather than re-enter the caller.
 pub trait LinkInbound {
-    /// A raft frame for a group's replica here. Frames of one group come in the order in which they
-    /// were sent; responses may be given in any order.
+    /// A Raft frame for a local replica. A group's frames arrive in order; responses may be sent in
+    /// any order.
     fn raft(&self, from: NodeId, group: u16, frame: Bytes, respond: Responder);
-    /// What a shard sent with [`Links::send`], one or more envelopes, one after the other, in
-    /// order.
+    /// One or more concatenated envelopes from [`Links::send`], in order.
     fn envelopes(&self, from: ShardAddr, body: Bytes);
-    /// A control message; `from` may be no member yet.
+    /// A control message. The sender may not be a member yet.
     fn control(&self, from: HelloInfo, body: Bytes, respond: Responder);
-    /// The links to a node came up or went down, or it counts as dead.
+    /// A peer came up, went down or was declared dead.
     fn peer(&self, node: NodeId, state: PeerState);
-    /// A ping of a node came; called before it is answered. Also called while other traffic delays pings.
+    /// A ping arrived; called before the pong is sent. Also called while other traffic delays
+    /// pings.
     fn heard(&self, from: NodeId, mono_ms: u64);
-    /// Every shard of the node that has slots in common with this one has answered pings sent at `sent_mono_ms` (this
-    /// node's clock) or later.
+    /// Every shard of `node` that shares Raft groups with this one has acknowledged a ping sent at
+    /// or after `sent_mono_ms` (local clock).
     fn answered(&self, node: NodeId, sent_mono_ms: u64);
-    /// A node refuses the links of this one; told once until the reason changes.
+    /// A peer rejected this node's links. Reported again only if the reason changes.
     fn refused(&self, node: NodeId, refusal: &Refusal);
 }
 
@@ -225,7 +224,7 @@ pub(crate) struct Inner {
     controls: Waiters<Result<(NodeId, Bytes), LinkError>>,
     listening: RefCell<Vec<Rc<Listening>>>,
     greeting_count: Cell<usize>,
-    /// When a stranger's TLS, or lack of it, was told last.
+    /// When a rejected link was last logged as a warning.
     stranger_told_ms: Cell<Option<u64>>,
     generation: Cell<u64>,
     is_stopped: Cell<bool>,
@@ -248,8 +247,7 @@ impl fmt::Debug for Links {
 }
 
 impl Links {
-    /// The links of the shard of `handle`; one per shard. What was queued leaves at the end of each
-    /// turn of the shard's driver.
+    /// Creates a shard's links; call once per shard. Output is flushed at the end of each turn.
     pub fn new(
         handle: Handle,
         settings: LinkSettings,
@@ -295,8 +293,8 @@ impl Links {
         links
     }
 
-    /// Accepts links on this shard's socket ([`crate::bind`]), until [`Links::stop`]: a drain does
-    /// not end it, because what waits may need the peers.
+    /// Accepts links on this shard's socket ([`crate::bind`]) until [`Links::stop`]. Continues
+    /// during a drain, because pending work may need the peers.
     pub fn listen(&self, listener: TcpListener) -> io::Result<()> {
         let inner = &self.0;
         let doorman = Doorman(Rc::downgrade(inner));
@@ -305,16 +303,16 @@ impl Links {
         Ok(())
     }
 
-    /// Dials a node at these addresses in turn (host:port; the host is looked up on a thread of its own, again
-    /// for every dial) and keeps on doing so. Without one that ends, and its links. A bundle that is up goes
-    /// down when its address is not among them.
+    /// Keeps a peer connected, trying its `host:port` addresses round-robin. Hosts are resolved on
+    /// a separate thread for every attempt. An empty list removes the peer and closes its links. An
+    /// open bundle is reset if its address is no longer listed.
     pub fn set_peer(&self, node: NodeId, addresses: impl IntoIterator<Item = String>) {
         self.0.set_peer(node, addresses.into_iter().collect());
     }
 
-    /// Queues an envelope for a shard of another node; `encode` appends it to the frame that leaves
-    /// after this turn. An envelope's encoding must tell its own end: what is sent to one shard in
-    /// one turn arrives in one piece, in order. On an error it was dropped.
+    /// Queues an envelope for a remote shard; `encode` appends it to the frame sent after this
+    /// turn. The encoding must be self-delimiting, because a turn's envelopes for one shard arrive
+    /// concatenated, in order. On error the envelope is dropped.
     pub fn send(
         &self,
         to: NodeId,
@@ -359,9 +357,9 @@ impl Links {
         Some(Rc::clone(&self.0.bundle(to)?.link(place)?.wire))
     }
 
-    /// Sends a raft frame to a group's replica on another node, on the link to the shard of
-    /// `place`. It is queued now, not at the first poll: frames of one group arrive in the order of
-    /// the calls. Timing out is the caller's business; a future that is dropped forgets the answer.
+    /// Sends a Raft frame to a remote replica on the shard selected by `place`. The frame is queued
+    /// before the first poll, so a group's frames arrive in call order. The caller handles
+    /// timeouts; dropping the future discards the response.
     pub fn call(
         &self,
         to: NodeId,
@@ -382,8 +380,8 @@ impl Links {
         self.ask(to, place, body, |id, body| Frame::ControlRequest { id, body })
     }
 
-    /// Sends a control message to whoever listens at `address` (host:port), on a link of its own.
-    /// Returns who answered, and the answer.
+    /// Sends a control message to `address` (host:port) over a dedicated link. Returns the
+    /// responding node and its response.
     pub fn control_at(
         &self,
         address: String,
@@ -437,12 +435,12 @@ impl Links {
         self.0.bundle(node).is_some()
     }
 
-    /// How the links to each peer are, by node.
+    /// Link status per peer, ordered by node ID.
     pub fn status(&self) -> Vec<LinkStatus> {
         status::status(&self.0)
     }
 
-    /// Cuts the links to and from all peers. They are dialled again.
+    /// Closes the links to and from all peers, which then reconnect.
     pub fn reset_all(&self, reason: &str) {
         let nodes: Vec<NodeId> = self.0.peers.borrow().keys().copied().collect();
         for node in nodes {
@@ -482,7 +480,7 @@ impl Inner {
         }
     }
 
-    /// A bundle that cannot take more is reset.
+    /// Resets a bundle whose output queue has overflowed.
     fn broken(self: &Rc<Self>, bundle: &Rc<Bundle>, error: &wire::WireError) -> LinkError {
         self.reset(bundle, &error.to_string());
         LinkError::Broken(error.to_string())

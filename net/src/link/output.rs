@@ -16,9 +16,9 @@ use jindou_core::map::Map;
 
 use super::frame::{self, Frame, Kind};
 
-/// A chunk of output takes no further frame from this size on.
+/// A chunk of this size accepts no more frames.
 const CHUNK_SIZE: usize = 128 << 10;
-/// A frame of envelopes takes no further one from this size on.
+/// A frame of this size accepts no more envelopes.
 pub(crate) const BATCH_SIZE: usize = 256 << 10;
 /// Empty chunks kept for reuse.
 const SPARE_COUNT_MAX: usize = 4;

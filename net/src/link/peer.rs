@@ -1,4 +1,4 @@
-//! A peer, as one shard sees it: its bundle of links, up or being dialled.
+//! Per-shard peer state: the bundle of outgoing links, pings and reconnection.
 
 use std::{
     cell::Cell,
@@ -22,13 +22,13 @@ use super::{
 };
 use crate::{notify::Notify, rt};
 
-/// A bundle that held for so long was a good one: the next dial is soon.
+/// A bundle that stays up this long resets the reconnect backoff.
 const GOOD_MS: u64 = 1_000;
-/// Links between shards that have no slots in common are pinged in one of so many rounds.
+/// Links between shards that share no Raft group are pinged once in this many rounds.
 const DISTANT_ROUNDS: u64 = 4;
 
-/// Whether two shards, each one of so many on its node, can have a slot in common: those of a slot are its number modulo
-/// the counts.
+/// Whether two shards, each given as (index, shard count), can host the same Raft group. A group's
+/// shard is its ID modulo the shard count.
 fn are_close(one: (u16, u16), other: (u16, u16)) -> bool {
     let (mut common, mut rest) = (one.1.max(1), other.1);
     while rest > 0 {
@@ -38,36 +38,36 @@ fn are_close(one: (u16, u16), other: (u16, u16)) -> bool {
 }
 
 pub(crate) struct Peer {
-    /// Where it may be: the next dial goes to the first of them.
+    /// Candidate addresses. The first is dialled next.
     addresses: VecDeque<String>,
-    /// Which of all peers that were ever set; the task of an older one ends.
+    /// Changes when the peer is re-added, which stops the previous reconnect task.
     generation: u64,
-    /// Ends the pause before the next dial.
+    /// Interrupts the reconnect backoff.
     kick: Rc<Notify>,
     pub(crate) bundle: Option<Rc<Bundle>>,
-    /// Of the newest bundle.
+    /// The incarnation of the latest bundle.
     pub(crate) incarnation: Option<u64>,
-    /// Since when there is no bundle.
+    /// When the bundle went down.
     pub(crate) down_ms: u64,
-    /// When it came back last without having been dead, nor started anew.
+    /// When the peer last reconnected without having restarted or been declared dead.
     pub(crate) returned_ms: Option<u64>,
-    /// Whether that has been told.
+    /// Whether `PeerState::Dead` has been reported.
     pub(crate) is_dead: bool,
     pub(crate) traffic: Rc<Traffic>,
     pub(crate) resets: u64,
-    /// Why there is no bundle, or was none last.
+    /// The last reason for the bundle being down.
     pub(crate) trouble: Option<String>,
-    /// What has been told.
+    /// The last rejection reported.
     pub(crate) refusal: Option<Refusal>,
 }
 
 impl Peer {
-    /// Where it is dialled, or its links go.
+    /// The address being dialled or connected to.
     pub(crate) fn address(&self) -> &str {
         self.addresses.front().map_or("", String::as_str)
     }
 
-    /// Ends links and task.
+    /// Closes the links and stops the reconnect task.
     pub(crate) fn end(self) {
         if let Some(bundle) = &self.bundle {
             bundle.end("it is not wanted any more");
@@ -86,17 +86,17 @@ pub(crate) struct Bundle {
     ended: Notify,
     /// Rounds of pings.
     rounds: Cell<u64>,
-    /// The newest pings that all close links have answered: when they were sent.
+    /// Send time of the latest ping acknowledged on all links that share Raft groups.
     answered_ms: Cell<u64>,
     /// The newest ping.
     pub(crate) pinged: Cell<Option<(u64, Instant)>>,
     pub(crate) rtt_us: Cell<Option<u64>>,
 }
 
-/// One link.
 pub(crate) struct Outgoing {
     pub(crate) wire: Rc<Wire>,
-    /// Whether the shards at its ends can lead and follow each other. Their promises rest on its pings.
+    /// Whether the two shards can share a Raft group. Their leases then depend on this link's
+    /// pings.
     is_close: bool,
     pub(crate) calls: Waiters<Result<Bytes, LinkError>>,
     answered_ms: Cell<u64>,
@@ -111,12 +111,13 @@ impl Bundle {
         self.links.iter().filter(|link| link.is_close)
     }
 
-    /// When the close link that has been silent for longest was heard.
+    /// The oldest last-receive time among links that share Raft groups.
     pub(crate) fn heard_ms(&self) -> u64 {
         self.close_links().map(|link| link.wire.heard_ms()).min().unwrap_or(0)
     }
 
-    /// For how long a link has given no sign of life ([`Wire::alive_ms`]), less the rounds in which it is not asked for one.
+    /// The longest inactivity of any link ([`LinkSocket::alive_ms`]), excluding rounds in which it
+    /// is not pinged.
     pub(crate) fn silent_ms(&self, now_ms: u64, round_ms: u64) -> u64 {
         let silent = |link: &Outgoing| {
             let unasked_ms = if link.is_close { 0 } else { (DISTANT_ROUNDS - 1) * round_ms };
@@ -125,7 +126,7 @@ impl Bundle {
         self.links.iter().map(silent).max().unwrap_or(0)
     }
 
-    /// Cuts all links; who waits for an answer is told why.
+    /// Closes all links and fails pending requests with `reason`.
     fn end(&self, reason: &str) {
         if self.is_over.replace(true) {
             return;
@@ -170,7 +171,7 @@ impl Inner {
             let current = peer.address().to_owned();
             peer.addresses = addresses;
             if is_where_it_was && peer.bundle.is_some() {
-                // Its links stay, and so does the first address.
+                // Keep the links, and keep their address first.
                 while peer.address() != current {
                     peer.addresses.rotate_left(1);
                 }
@@ -209,14 +210,14 @@ impl Inner {
         rt::spawn(keep(Rc::clone(self), node, generation));
     }
 
-    /// What is needed to dial a peer, as long as it is the same.
+    /// Returns the dial parameters, unless the peer was removed or replaced.
     fn dialling(&self, node: NodeId, generation: u64) -> Option<(String, Rc<Traffic>, Rc<Notify>)> {
         let peers = self.peers.borrow();
         let peer = peers.get(&node).filter(|peer| peer.generation == generation)?;
         Some((peer.address().to_owned(), Rc::clone(&peer.traffic), Rc::clone(&peer.kick)))
     }
 
-    /// Dials a peer that is not up at once: it seems to be back.
+    /// Redials a down peer immediately, because it appears to be back.
     pub(crate) fn kick(&self, node: NodeId) {
         if let Some(peer) = self.peers.borrow().get(&node)
             && peer.bundle.is_none()
@@ -225,7 +226,7 @@ impl Inner {
         }
     }
 
-    /// Takes links to all shards of a peer, if it is still wanted at that address.
+    /// Installs a new bundle if the peer is still configured at that address.
     fn come_up(
         self: &Rc<Self>,
         node: NodeId,
@@ -292,7 +293,7 @@ impl Inner {
         Some(bundle)
     }
 
-    /// Resets a bundle, once.
+    /// Resets a bundle. Idempotent.
     pub(crate) fn reset(&self, bundle: &Rc<Bundle>, reason: &str) {
         if bundle.is_over() {
             return;
@@ -315,7 +316,7 @@ impl Inner {
         }
     }
 
-    /// Notes why a dial failed.
+    /// Records a failed connection attempt.
     fn dial_failed(&self, node: NodeId, generation: u64, error: &DialError) {
         let mut told = None;
         if let Some(peer) = self.peers.borrow_mut().get_mut(&node)
@@ -343,7 +344,7 @@ impl Inner {
         self.handle.counters().links_open.set(count as u64);
     }
 
-    /// Pings every link of a bundle, with the same time, so that the answers can be compared.
+    /// Pings a bundle's links with one timestamp, so that the pongs are comparable.
     pub(crate) fn ping(self: &Rc<Self>, bundle: &Rc<Bundle>) {
         let now_ms = self.now_ms();
         let disk = self.identity.gatekeeper().disk();
@@ -385,7 +386,7 @@ impl Inner {
         let Some((newest_ms, at)) = bundle.pinged.get() else {
             return;
         };
-        // A time that was never sent proves nothing.
+        // Ignore timestamps that were never sent.
         if sent_ms > newest_ms {
             return;
         }
@@ -402,7 +403,7 @@ impl Inner {
     }
 }
 
-/// Reads one link of a bundle to its end.
+/// Reads one outgoing link until it closes.
 async fn read(inner: Rc<Inner>, bundle: Rc<Bundle>, place: usize, mut reading: Reading) {
     let Some(link) = bundle.links.get(place) else {
         return;
@@ -420,7 +421,7 @@ async fn read(inner: Rc<Inner>, bundle: Rc<Bundle>, place: usize, mut reading: R
     inner.reset(&bundle, &format!("shard {place}: {error}"));
 }
 
-/// Keeps a peer's bundle up for as long as the peer is wanted.
+/// Reconnects a peer's bundle until the peer is removed.
 async fn keep(inner: Rc<Inner>, node: NodeId, generation: u64) {
     let (min, max) = (inner.settings.pause_min_ms.max(1), inner.settings.pause_max_ms.max(1));
     let mut pause_ms = min;
@@ -438,14 +439,14 @@ async fn keep(inner: Rc<Inner>, node: NodeId, generation: u64) {
             }
             Err(error) => inner.dial_failed(node, generation, &error),
         }
-        // Two nodes that reset each other must not do so in step.
+        // Jitter keeps two nodes from resetting each other in lockstep.
         let pause = Duration::from_millis(pause_ms / 2 + inner.identity.dice(pause_ms / 2));
         let is_kicked = rest(&kick, pause).await;
         pause_ms = if is_kicked { min } else { (pause_ms * 2).min(max) };
     }
 }
 
-/// Waits for a while, or until it is kicked.
+/// Sleeps for the backoff. Returns whether a redial request interrupted it.
 async fn rest(kick: &Notify, pause: Duration) -> bool {
     let mut sleep = pin!(monoio::time::sleep(pause));
     poll_fn(|context| {

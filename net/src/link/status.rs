@@ -1,4 +1,4 @@
-//! How the links are, for `/health` and the metrics.
+//! Link status for `/health` and metrics.
 
 use jindou_core::id::NodeId;
 
@@ -8,21 +8,21 @@ use super::{Inner, Refusal};
 #[derive(Clone, Debug)]
 pub struct LinkStatus {
     pub node: NodeId,
-    /// Where it is dialled.
+    /// The dialled address.
     pub address: String,
-    /// Whether everything sent arrives.
+    /// Whether all links are open.
     pub is_up: bool,
-    /// Drawn by the node at its start; of the last time that it was up.
+    /// The peer's incarnation when it was last up.
     pub incarnation: Option<u64>,
-    /// Its shards, while it is up.
+    /// Known while the peer is up.
     pub shard_count: Option<u16>,
-    /// Since when it is down.
+    /// How long the peer has been down.
     pub down_ms: Option<u64>,
-    /// How long its most silent shard has been so, while it is up.
+    /// The longest time since a shard of the peer sent data, while it is up.
     pub silent_ms: Option<u64>,
     /// The newest round trip of a ping, in microseconds.
     pub rtt_us: Option<u64>,
-    /// Since it is a peer, on links of either side: those dialled here, and those that it dialled.
+    /// Total over incoming and outgoing links since the peer was added.
     pub bytes_in: u64,
     /// See [`LinkStatus::bytes_in`].
     pub bytes_out: u64,
@@ -30,15 +30,15 @@ pub struct LinkStatus {
     pub frames_in: u64,
     /// See [`LinkStatus::bytes_in`].
     pub frames_out: u64,
-    /// Bytes that wait to leave.
+    /// Bytes queued for sending.
     pub queue_size: usize,
-    /// Requests that wait for their responses.
+    /// Requests in flight.
     pub request_count: usize,
-    /// Times that the links failed.
+    /// Number of link failures.
     pub resets: u64,
-    /// Why the links are down, or were last, in words.
+    /// The last reason for the links being down.
     pub trouble: Option<String>,
-    /// Whether and why the node refuses this one.
+    /// Set if the peer rejects this node.
     pub refusal: Option<Refusal>,
 }
 

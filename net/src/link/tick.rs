@@ -1,4 +1,4 @@
-//! What happens by the clock: pings, time-outs, the dead.
+//! Periodic pings, link timeouts and dead-peer detection.
 
 use std::{
     rc::{Rc, Weak},
@@ -13,16 +13,14 @@ use jindou_core::{
 use super::{Inner, peer::Bundle};
 use crate::pause_in_step_ms;
 
-/// Ticks that fall behind by so many periods say nothing of the peers: their answers may wait to
-/// be read.
+/// A tick delayed to this many periods times out no peer, because pongs may be waiting unread.
 const LATE_COUNT: u64 = 3;
-/// A node that came back as it was had not died: for so long its silence may last twice as long.
-/// Else nodes that are short of processor time go on resetting each other, and each reset costs
-/// more of it.
+/// After a false positive (the same incarnation reconnects), the timeout doubles for this long.
+/// Otherwise CPU-starved nodes keep resetting each other, which costs more CPU.
 const STRAINED_MS: u64 = 30_000;
 
-/// How long a peer may be silent, given that this shard itself was late by `late_ms` and the peer
-/// came back last at `returned_ms`.
+/// The peer's timeout, given this shard's own delay `late_ms` and the peer's last reconnect at
+/// `returned_ms`.
 fn silence_max_ms(timeout_ms: u64, late_ms: u64, returned_ms: Option<u64>, now_ms: u64) -> u64 {
     let is_strained = returned_ms.is_some_and(|at| now_ms <= at + STRAINED_MS);
     timeout_ms * if is_strained { 2 } else { 1 } + late_ms
@@ -77,8 +75,8 @@ impl Inner {
         }
     }
 
-    /// Tells who has been down for so long that it counts as dead. Its own links here go too, so
-    /// that it learns that it was away, even when only one direction failed.
+    /// Declares peers dead after `dead_ms`. Also closes their incoming links, so that they notice
+    /// the outage even if only one direction failed.
     fn bury(&self, now_ms: u64) {
         let mut dead: Vec<NodeId> = Vec::new();
         for (&node, peer) in self.peers.borrow_mut().iter_mut() {

@@ -1,8 +1,8 @@
-//! TLS of links: what a node shows and whom it believes, and one end of one link.
+//! Mutual TLS configuration for links, and the TLS session used by links and clients.
 //!
-//! TLS 1.3, and both ends show a certificate. rustls moves no bytes by itself: [`Session`] turns
-//! what came into plaintext, and plaintext into what shall leave; sockets are the callers'
-//! business. Nothing is resumed: links begin seldom, and each end is looked at every time.
+//! Links use TLS 1.3. [`TlsSession`] only encrypts and decrypts; callers perform the socket I/O.
+//! Link sessions are never resumed: handshakes are rare, and both certificates are verified every
+//! time.
 
 use std::{
     fmt,
@@ -25,22 +25,22 @@ use webpki::EndEntityCert;
 
 use super::{Refusal, RefusalCode};
 
-/// Told when this end is plain and the other is not.
+/// Reported when only the peer uses TLS.
 pub(crate) const OTHER_IS_TLS: &str =
     "the other node speaks TLS: cluster.tls must be set on all nodes or none";
-/// Told when the other end is plain and this one is not.
+/// Reported when only this node uses TLS.
 pub(crate) const OTHER_IS_PLAIN: &str =
     "the other node does not speak TLS: cluster.tls must be set on all nodes or none";
 
-/// What the names begin with by which a certificate belongs to one node: `jindou://node/7`, a URI among its
-/// alternative names.
+/// Prefix of the URI subject alternative name that binds a certificate to a node, as in
+/// `jindou://node/7`.
 const NODE_NAME: &str = "jindou://node/";
 
-/// Bytes that tell TLS from a plain hello.
+/// Bytes needed to distinguish TLS from a plaintext hello.
 pub(crate) const BEGIN_SIZE: usize = 3;
 
-/// Whether a link begins as TLS does: a handshake record of version 3.x. Read as a frame's length
-/// it would be over the bound of a hello.
+/// Whether the bytes start a TLS handshake record of version 3.x. As a frame length they would
+/// exceed the hello size limit.
 pub(crate) fn is_tls(begin: &[u8]) -> bool {
     matches!(begin, [0x16, 0x03, 0x01..=0x04, ..])
 }
@@ -60,28 +60,28 @@ impl fmt::Debug for PemFile<'_> {
     }
 }
 
-/// Why a node's certificates are of no use.
+/// An invalid certificate or key file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
-    /// PEM or not, it is not what is wanted.
+    /// The file lacks the expected PEM item.
     #[error("{file} holds no {what} in PEM form")]
     Missing { file: String, what: &'static str },
-    /// It can't be read or used.
+    /// The file is malformed or unsupported.
     #[error("{files}: {reason}")]
     Unusable {
-        /// The file, or both when they don't belong together.
+        /// The file, or both files if certificate and key do not match.
         files: String,
         reason: String,
     },
 }
 
-/// What a node shows on its links, and whom it believes: made once, shared by its shards.
+/// A node's link certificate and trust roots, shared by its shards.
 #[derive(Clone)]
 pub struct LinkTls {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
     own: CertificateDer<'static>,
-    /// Certificates that name no node are refused.
+    /// Whether to reject certificates without a node ID.
     wants_node: bool,
 }
 
@@ -92,12 +92,12 @@ impl fmt::Debug for LinkTls {
 }
 
 impl LinkTls {
-    /// From a certificate with its chain, its private key, and the certificates of the CA that all
-    /// nodes' certificates come from. The node shows its certificate both as a server and as a
-    /// client; a peer's must name the host of the peer's address, which may be an IP address.
+    /// Loads a certificate chain, its private key and the cluster's CA certificates. The node
+    /// presents its certificate as both server and client. A peer's certificate must match the host
+    /// name or IP address dialled.
     ///
     /// # Errors
-    /// Which file is of no use, and why.
+    /// Names the invalid file and the reason.
     pub fn new(
         chain: PemFile<'_>,
         key: PemFile<'_>,
@@ -136,17 +136,18 @@ impl LinkTls {
         Ok(Self { client, server, own: shown, wants_node: false })
     }
 
-    /// The same for this node; with `wants_node` every certificate must name the node that shows it.
+    /// Binds the configuration to this node. With `requires_node_id`, every certificate must name
+    /// the node that presents it.
     ///
     /// # Errors
-    /// This node may not show its own.
+    /// The local certificate is not valid for this node.
     pub fn of_node(self, node: NodeId, wants_node: bool) -> Result<Self, NotOfNode> {
         ensure_of_node(&self.own, node, wants_node)?;
         Ok(Self { wants_node, ..self })
     }
 }
 
-/// Why a node may not show a certificate.
+/// A certificate is not valid for the node that presents it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotOfNode {
     #[error("node {0} shows a certificate that belongs to {1}")]
@@ -157,7 +158,7 @@ pub enum NotOfNode {
     Nobody(u64),
 }
 
-/// Whether a node may show this certificate: it must be among those that it names, if it names any.
+/// If the certificate names any nodes, `node` must be among them.
 fn ensure_of_node(
     certificate: &CertificateDer<'_>,
     node: NodeId,
@@ -174,7 +175,7 @@ fn ensure_of_node(
     if is_own { Ok(()) } else { Err(NotOfNode::Other(node.0, names.join(", "))) }
 }
 
-/// What speaks against a certificate, or against it and its key.
+/// Attributes an error to the certificate, or to the certificate and key together.
 pub(crate) fn pair_error(chain: PemFile<'_>, key: PemFile<'_>, error: &Error) -> TlsError {
     if matches!(error, Error::InvalidCertificate(_)) {
         return bad_certificate(chain, error);
@@ -205,7 +206,7 @@ pub(crate) fn broken_pem(file: PemFile<'_>, what: &'static str, error: &pem::Err
     }
 }
 
-/// An error in words; what is said of a certificate is said where it is known whose it is.
+/// Formats an error. For certificate errors, the caller adds which certificate failed.
 fn text(error: &Error) -> String {
     if let Error::InvalidCertificate(why) = error { why.to_string() } else { error.to_string() }
 }
@@ -226,7 +227,7 @@ fn roots(file: PemFile<'_>) -> Result<RootCertStore, TlsError> {
     Ok(roots)
 }
 
-/// What ends a link with TLS.
+/// A fatal TLS session error.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum TlsFault {
     #[error("{OTHER_IS_PLAIN}")]
@@ -274,7 +275,7 @@ impl From<io::Error> for TlsFault {
     }
 }
 
-/// The name that the certificate behind an address (host:port) must bear.
+/// The certificate name required for a host:port address.
 pub(crate) fn peer_name(address: &str) -> Result<ServerName<'static>, TlsFault> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
@@ -285,17 +286,17 @@ pub(crate) fn peer_name(address: &str) -> Result<ServerName<'static>, TlsFault> 
         .map_err(|_| TlsFault::Other(format!("no certificate can bear the name {bare:?}")))
 }
 
-/// One end of a link.
+/// One end of a TLS connection.
 pub(crate) struct Session {
     connection: Box<Connection>,
-    /// Whether anything came.
+    /// Whether any bytes have been received.
     is_begun: bool,
-    /// [`LinkTls::wants_node`].
+    /// See [`LinkTls::requires_node_id`].
     wants_node: bool,
 }
 
 impl Session {
-    /// The dialer's end. What is sealed before the other end has answered leaves after that.
+    /// The dialer's end. Plaintext written during the handshake is sent after it.
     pub(crate) fn dialer(tls: &LinkTls, name: ServerName<'static>) -> Result<Self, TlsFault> {
         let connection = ClientConnection::new(tls.client.clone(), name)?;
         Ok(Self::new(connection.into(), tls.wants_node))
@@ -306,26 +307,26 @@ impl Session {
         Ok(Self::new(ServerConnection::new(tls.server.clone())?.into(), tls.wants_node))
     }
 
-    /// A server's end for clients that are no nodes.
+    /// The server end of a client connection.
     pub(crate) fn server(config: Arc<ServerConfig>) -> Result<Self, TlsFault> {
         Ok(Self::new(ServerConnection::new(config)?.into(), false))
     }
 
     fn new(mut connection: Connection, wants_node: bool) -> Self {
-        // What waits is counted before it is sealed.
+        // Callers limit queued output before encryption.
         connection.set_buffer_limit(None);
         Self { connection: Box::new(connection), is_begun: false, wants_node }
     }
 
-    /// Whether the other end may say that it is this node, by the certificate that it has shown.
+    /// Checks the peer's claimed node ID against its certificate.
     pub(crate) fn ensure_is(&self, node: NodeId) -> Result<(), Refusal> {
         let shown = self.connection.peer_certificates().and_then(<[_]>::first);
-        // Without one no link gets so far.
+        // A link without a certificate fails earlier.
         let fault = shown.and_then(|shown| ensure_of_node(shown, node, self.wants_node).err());
         fault.map_or(Ok(()), |fault| Err(Refusal::new(RefusalCode::Tls, fault.to_string())))
     }
 
-    /// Opens what came. rustls holds back one record that is not whole, no more.
+    /// Decrypts received bytes. rustls buffers at most one incomplete record.
     pub(crate) fn open(
         &mut self,
         mut bytes: &[u8],
@@ -364,27 +365,26 @@ impl Session {
         }
     }
 
-    /// Seals plaintext; [`Session::pull`] brings it.
+    /// Encrypts plaintext; [`TlsSession::take_output`] returns the records.
     pub(crate) fn seal(&mut self, plain: &[u8]) -> Result<(), TlsFault> {
         Ok(self.connection.writer().write_all(plain)?)
     }
 
-    /// Whether the ends have not agreed yet.
     pub(crate) fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
     }
 
-    /// Tells the other end that nothing follows.
+    /// Queues `close_notify`.
     pub(crate) fn finish(&mut self) {
         self.connection.send_close_notify();
     }
 
-    /// Whether something shall leave.
+    /// Whether records are waiting to be sent.
     pub(crate) fn has_output(&self) -> bool {
         self.connection.wants_write()
     }
 
-    /// Appends all that shall leave. Each byte is pulled once, so it must leave in this order.
+    /// Moves all pending records to `out`. They must be sent in this order.
     pub(crate) fn pull(&mut self, out: &mut Vec<u8>) -> Result<(), TlsFault> {
         while self.connection.wants_write() {
             self.connection.write_tls(out)?;

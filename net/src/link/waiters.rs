@@ -1,4 +1,4 @@
-//! Answers on their way to futures of the same thread.
+//! Delivers responses to futures on the same thread.
 
 use std::{
     cell::RefCell,
@@ -19,7 +19,7 @@ struct Table<T> {
     waiting: HashMap<u64, Waiter<T>>,
 }
 
-/// Those who wait, by ticket.
+/// Pending futures by ticket.
 pub(crate) struct Waiters<T>(Rc<RefCell<Table<T>>>);
 
 impl<T> Clone for Waiters<T> {
@@ -35,7 +35,7 @@ impl<T> Default for Waiters<T> {
 }
 
 impl<T> Waiters<T> {
-    /// A ticket, and the future that has its answer. Dropping the future forgets the answer.
+    /// Returns a ticket and the future for its response. Dropping the future discards the response.
     pub(crate) fn wait(&self) -> (u64, Waiting<T>) {
         let mut table = self.0.borrow_mut();
         table.ticket_next += 1;
@@ -44,7 +44,7 @@ impl<T> Waiters<T> {
         (ticket, Waiting { waiters: self.clone(), ticket })
     }
 
-    /// Gives a waiter its answer. Nothing happens when it has gone, or has one.
+    /// Completes a waiter, unless it was dropped or is already complete.
     pub(crate) fn answer(&self, ticket: u64, answer: T) {
         let mut table = self.0.borrow_mut();
         let Some(waiter) = table.waiting.get_mut(&ticket) else {
@@ -60,7 +60,7 @@ impl<T> Waiters<T> {
         }
     }
 
-    /// Gives all who wait the same answer.
+    /// Completes all waiters with the same response.
     pub(crate) fn answer_all(&self, answer: impl Fn() -> T) {
         let tickets: Vec<u64> = self.0.borrow().waiting.keys().copied().collect();
         for ticket in tickets {
@@ -68,7 +68,6 @@ impl<T> Waiters<T> {
         }
     }
 
-    /// How many wait.
     pub(crate) fn count(&self) -> usize {
         self.0.borrow().waiting.len()
     }

@@ -1,8 +1,8 @@
-//! One socket of a link: what waits to leave, and the task that sends it.
+//! A link's socket, output queue and send task.
 //!
-//! One send is in flight; everything queued meanwhile goes out in the next. [`Output`] decides
-//! the order. This is also the seam for TLS: bytes are sealed in [`send`] and opened in
-//! [`Wire::read_frame`], nowhere else. What waits is plaintext, and counted as such.
+//! One send is in flight at a time; output queued meanwhile goes into the next, in the order chosen
+//! by [`Output`]. TLS is applied only in [`send`] and [`LinkSocket::read_frame`]. Output is queued
+//! and accounted as plaintext.
 
 use std::{
     cell::{Cell, Ref, RefCell},
@@ -28,21 +28,21 @@ use crate::{
     sys,
 };
 
-/// What one read takes at most.
+/// Maximum size of one read.
 const READ_SIZE: usize = 64 << 10;
-/// What leaves at once in a row. The rest goes through the runtime, which lets others run meanwhile.
+/// Maximum bytes sent by consecutive direct system calls. The next send goes through the runtime,
+/// which lets other tasks run.
 const AT_ONCE_SIZE_MAX: usize = 1 << 20;
-/// A chunk over this size leaves in pieces.
+/// Larger chunks are split into several sends.
 const PIECE_SIZE: usize = 256 << 10;
 /// The size of a send while the kernel's buffer is full: what a ping or a Raft frame waits for at most.
 const BLOCKED_PIECE_SIZE: usize = 64 << 10;
-/// Reads after which others have a turn.
+/// Reads per turn before yielding.
 const READ_COUNT_MAX: u32 = 16;
-/// What the kernel holds of our output beyond what is on its way, so that pings need not wait
-/// behind megabytes.
+/// Limits unsent bytes in the kernel, so that pings do not queue behind megabytes.
 const UNSENT_SIZE: u32 = 128 << 10;
 
-/// What ends a link.
+/// A fatal link error.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum WireError {
     #[error("the peer closed it")]
@@ -64,7 +64,7 @@ pub(crate) struct Flusher(Rc<FlusherInner>);
 struct FlusherInner {
     handle: Handle,
     dirty: RefCell<Vec<Rc<Wire>>>,
-    /// As for clients: a link that waits holds no buffer. The first is for reads on epoll, the other for those on io_uring.
+    /// Shared read buffers for epoll and io_uring respectively, so that idle links hold none.
     shared_buffer: Option<SharedBuffer>,
     buffer: RefCell<Vec<u8>>,
 }
@@ -80,7 +80,8 @@ impl Flusher {
         }))
     }
 
-    /// Sends what the links have, as far as the kernel takes it. Returns whether something is left, which follows.
+    /// Sends as much link output as the kernel accepts. Returns whether any send is still in
+    /// flight.
     pub(crate) fn flush(&self) -> bool {
         let dirty = std::mem::take(&mut *self.0.dirty.borrow_mut());
         let mut is_late = false;
@@ -92,7 +93,7 @@ impl Flusher {
     }
 }
 
-/// What a socket has carried.
+/// Traffic counters.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic {
     pub(crate) bytes_in: Cell<u64>,
@@ -117,29 +118,28 @@ fn add(cell: &Cell<u64>, count: u64) {
 pub(crate) struct Wire {
     flusher: Flusher,
     fuse: Rc<Fuse>,
-    /// `None` while a send is under way.
+    /// `None` while a send is in flight.
     write: RefCell<Option<WriteHalf>>,
     output: RefCell<Output>,
     session: Option<RefCell<Session>>,
-    /// Bytes that wait or are under way.
+    /// Bytes queued or in flight.
     size: Cell<usize>,
     size_max: usize,
-    /// What has left since the runtime last sent something.
+    /// Bytes sent directly since the last send through the runtime.
     at_once_size: Cell<usize>,
     /// The kernel's buffer has been full since the output was last empty.
     is_blocked: Cell<bool>,
     is_dirty: Cell<bool>,
     is_cut: Cell<bool>,
-    /// FIN when all has left.
+    /// Send FIN once the output is flushed.
     is_finishing: Cell<bool>,
-    /// When bytes came last.
     heard_ms: Cell<u64>,
-    /// When a piece of a backlog left last.
+    /// When part of a backlog was last sent.
     moved_ms: Cell<u64>,
     traffic: RefCell<Rc<Traffic>>,
 }
 
-/// The reading end: the half, and what was read too far.
+/// The read half and its buffered input.
 pub(crate) struct Reading {
     half: ReadHalf,
     reader: Reassembler,
@@ -150,26 +150,26 @@ pub(crate) struct Reading {
 }
 
 impl Reading {
-    /// Ends the bound of the handshake.
+    /// Replaces the handshake's frame size limit.
     pub(crate) fn set_size_max(&mut self, size_max: usize) {
         self.reader.set_size_max(size_max);
     }
 }
 
-/// Sets what every socket of a link has.
+/// Sets the socket options for a link.
 pub(crate) fn prepare(socket: &Socket) {
-    // A socket without them works too.
+    // Best effort.
     let _ = socket.set_tcp_nodelay(true);
     let _ = socket.set_tcp_notsent_lowat(UNSENT_SIZE);
 }
 
-/// A second descriptor, of the kind that can be shut down at any time.
+/// Duplicates the descriptor, so that the socket can be shut down at any time.
 pub(crate) fn duplicate(stream: &TcpStream) -> io::Result<Socket> {
     sys::duplicate(stream).map(Socket::from)
 }
 
 impl Wire {
-    /// Takes a connected socket; `fuse` is of the same one, and `session` its TLS.
+    /// Wraps a connected socket. `deadline` and `session` must belong to it.
     pub(crate) fn new(
         stream: TcpStream,
         fuse: Rc<Fuse>,
@@ -206,7 +206,7 @@ impl Wire {
         (wire, reading)
     }
 
-    /// Counts there from now on, and what was counted so far.
+    /// Switches to the given counters, carrying over the totals so far.
     pub(crate) fn count_at(&self, traffic: &Rc<Traffic>) {
         let before = self.traffic.replace(Rc::clone(traffic));
         if !Rc::ptr_eq(&before, traffic) {
@@ -214,12 +214,12 @@ impl Wire {
         }
     }
 
-    /// Whether the other end may say that it is this node.
+    /// Checks the peer's claimed node ID against its certificate, if TLS is enabled.
     pub(crate) fn ensure_is(&self, node: NodeId) -> Result<(), Refusal> {
         self.session.as_ref().map_or(Ok(()), |session| session.borrow().ensure_is(node))
     }
 
-    /// Bytes that wait or are under way.
+    /// Bytes queued or in flight.
     pub(crate) fn size(&self) -> usize {
         self.size.get()
     }
@@ -241,13 +241,11 @@ impl Wire {
         total.set(total.get() + size as u64 - self.size.replace(size) as u64);
     }
 
-    /// When bytes came last.
     pub(crate) fn heard_ms(&self) -> u64 {
         self.heard_ms.get()
     }
 
-    /// When the other end has shown a sign of life: it sent something, or took a piece of a backlog,
-    /// behind which pings may wait.
+    /// When the peer last sent data or accepted part of a backlog, which may be delaying pings.
     pub(crate) fn alive_ms(&self) -> u64 {
         self.heard_ms.get().max(self.moved_ms.get())
     }
@@ -256,7 +254,7 @@ impl Wire {
         &self.fuse
     }
 
-    /// Cuts the socket off. What waits is dropped, the reader ends.
+    /// Shuts the socket down, discards queued output and stops the reader.
     pub(crate) fn cut(&self) {
         if !self.is_cut.replace(true) {
             self.fuse.blow();
@@ -265,7 +263,7 @@ impl Wire {
         }
     }
 
-    /// FIN when all that was queued has left; nothing more is queued.
+    /// Stops accepting output and sends FIN once the queue is flushed.
     pub(crate) fn finish(self: &Rc<Self>) {
         self.is_finishing.set(true);
         self.mark();
@@ -279,7 +277,7 @@ impl Wire {
         }
     }
 
-    /// Puts something into the output; it leaves after this turn of the driver.
+    /// Queues output for the end of this turn.
     fn put<T>(
         self: &Rc<Self>,
         size: usize,
@@ -299,15 +297,15 @@ impl Wire {
         Ok(Some(result))
     }
 
-    /// Queues a frame. Does nothing on a socket that was cut off.
+    /// Queues a frame. Does nothing after an abort.
     pub(crate) fn queue(self: &Rc<Self>, frame: &Frame) -> Result<(), WireError> {
         self.put(frame.body_size(), |output| output.push(frame))?;
         self.count_out(Some(frame));
         Ok(())
     }
 
-    /// Adds an envelope to the frame of envelopes that leaves after this turn. Returns its size;
-    /// over `max` it is taken back.
+    /// Appends an envelope to the frame sent after this turn, unless it exceeds `max`. Returns its
+    /// size.
     pub(crate) fn queue_envelope(
         self: &Rc<Self>,
         max: usize,
@@ -320,7 +318,8 @@ impl Wire {
         Ok(size.map(|(size, _)| size))
     }
 
-    /// Starts a send, if there is something and none is under way. Returns whether one is then.
+    /// Starts a send if output is queued and none is in flight. Returns whether one is in flight
+    /// afterwards.
     fn start(self: &Rc<Self>) -> bool {
         let Some(half) = self.write.borrow_mut().take() else { return true };
         match self.pop() {
@@ -332,7 +331,7 @@ impl Wire {
         }
     }
 
-    /// What leaves next: an empty chunk when only TLS has something to say.
+    /// Returns the next chunk to send, which is empty if only TLS records are pending.
     fn pop(&self) -> Option<Vec<u8>> {
         if self.is_cut.get() {
             return None;
@@ -347,7 +346,7 @@ impl Wire {
         self.session.as_ref().is_some_and(|session| session.borrow().has_output())
     }
 
-    /// Takes what came.
+    /// Passes received bytes to the reader, decrypting them if needed.
     fn open(&self, reader: &mut Reassembler, bytes: &[u8]) -> Result<(), TlsFault> {
         match &self.session {
             Some(session) => session.borrow_mut().open(bytes, |plain| reader.push(plain)),
@@ -358,24 +357,24 @@ impl Wire {
         }
     }
 
-    /// Seals plaintext into `out`, and puts before it what TLS has to say.
+    /// Encrypts plaintext into `out`, after any pending TLS records.
     fn seal(session: &RefCell<Session>, plain: &[u8], out: &mut Vec<u8>) -> Result<(), TlsFault> {
         let mut session = session.borrow_mut();
         session.seal(plain)?;
         session.pull(out)
     }
 
-    /// Nothing is left to send.
+    /// Called when no output remains.
     fn rest(&self, half: WriteHalf) {
         *self.write.borrow_mut() = Some(half);
         self.is_blocked.set(false);
         if self.is_finishing.get() {
-            // It may have gone by itself.
+            // The peer may already have closed.
             let _ = self.fuse.socket.shutdown(Shutdown::Write);
         }
     }
 
-    /// The next frame. Never dropped before it returns: it ends when the socket is cut off.
+    /// Reads the next frame. Not cancel-safe: abort the socket to interrupt it.
     pub(crate) async fn read_frame(
         self: &Rc<Self>,
         reading: &mut Reading,
@@ -383,7 +382,7 @@ impl Wire {
         self.read_frame_with(reading, || ()).await
     }
 
-    /// The same, and reports each read that ends within a frame.
+    /// Like [`Self::read_frame`], but reports each read that ends inside a frame.
     pub(crate) async fn read_frame_with(
         self: &Rc<Self>,
         reading: &mut Reading,
@@ -402,7 +401,7 @@ impl Wire {
                 Ok((0, _)) => return Err(WireError::Closed),
                 Ok((size, opened)) => {
                     self.count_read(size);
-                    // An answer of TLS, or its last word.
+                    // A TLS handshake response or alert.
                     if self.has_tls_output() {
                         self.mark();
                     }
@@ -414,7 +413,7 @@ impl Wire {
         }
     }
 
-    /// How much came, and whether it could be opened.
+    /// Returns the number of bytes read and the decryption result.
     async fn read(&self, reading: &mut Reading) -> io::Result<(usize, Result<(), TlsFault>)> {
         let shared = &self.flusher.0;
         if let Some(buffer) = &shared.shared_buffer {
@@ -442,7 +441,7 @@ impl Wire {
         }
     }
 
-    /// A frame was queued; `None`: one of envelopes.
+    /// Counts a queued frame; `None` means an envelope frame.
     fn count_out(&self, frame: Option<&Frame>) {
         add(&self.traffic.borrow().frames_out, 1);
         let counters = self.flusher.0.handle.counters();
@@ -460,7 +459,7 @@ impl Wire {
         self.heard_ms.set(handle.now().mono_ms);
     }
 
-    /// A peer that sends without a pause must not keep the others waiting.
+    /// Prevents a continuous sender from starving other tasks.
     async fn yield_to_others(&self, reading: &mut Reading) {
         let handle = &self.flusher.0.handle;
         let turn = handle.0.gate.turn();
@@ -472,7 +471,7 @@ impl Wire {
         }
     }
 
-    /// Reads to the end, for at most as long as the fuse allows.
+    /// Discards input until EOF or the socket's deadline.
     pub(crate) async fn read_out(self: &Rc<Self>, reading: &mut Reading) {
         while let Ok(_refused) = self.read_frame(reading).await {}
     }
@@ -484,7 +483,7 @@ impl Drop for Wire {
     }
 }
 
-/// Sends a chunk, then what has gathered meanwhile, until there is nothing.
+/// Sends a chunk, then any further output, until the queue is empty.
 async fn send(wire: Rc<Wire>, mut half: WriteHalf, mut chunk: Vec<u8>) {
     let mut sealed = Vec::new();
     loop {
@@ -505,7 +504,7 @@ async fn send(wire: Rc<Wire>, mut half: WriteHalf, mut chunk: Vec<u8>) {
     wire.rest(half);
 }
 
-/// Seals a chunk piece by piece and sends each.
+/// Encrypts and sends a chunk in pieces.
 async fn send_sealed(
     wire: &Wire,
     half: &mut WriteHalf,
@@ -514,7 +513,7 @@ async fn send_sealed(
     sealed: &mut Vec<u8>,
 ) -> (bool, Vec<u8>) {
     let mut pieces = chunk.chunks(PIECE_SIZE);
-    // Also without plaintext TLS may have something to say.
+    // TLS records may be pending even without plaintext.
     let mut next = Some(pieces.next().unwrap_or_default());
     while let Some(plain) = next {
         let mut out = std::mem::take(sealed);
@@ -530,7 +529,7 @@ async fn send_sealed(
     (true, chunk)
 }
 
-/// Sends bytes as they are. What is large leaves in pieces, and each is a sign of life.
+/// Sends raw bytes. Large chunks are split, and each piece sent counts as peer activity.
 async fn send_plain(wire: &Wire, half: &mut WriteHalf, mut chunk: Vec<u8>) -> (bool, Vec<u8>) {
     let mut start = 0;
     while start < chunk.len() {

@@ -1,30 +1,32 @@
-//! Whether a shard may leave its clients alone for a moment.
+//! Decides whether a shard may briefly defer client reads to batch them.
 //!
-//! That pays when something comes each millisecond anyway, but not so much that it gathers by itself. It must not
-//! happen to clients that answer each answer at once: a pause in every round would cut their rate.
+//! This helps when data arrives every millisecond, but too slowly to batch naturally. It must not
+//! affect closed-loop clients, whose throughput would drop with a pause in every round trip.
 
-/// How long arrivals are counted before it is decided anew.
+/// The sampling window for each decision.
 const WINDOW_MS: u64 = 64;
 /// With more arrivals in a millisecond a pause saves nothing.
 const COUNT_PER_MS_MAX: u64 = 16;
-/// A connection on which something comes three times with shorter gaps is in a hurry. Twice is a RECVACK and a SEND.
+/// Three arrivals with shorter gaps mark a closed-loop client. Two may be just a RECVACK and a
+/// SEND.
 const HURRY_MS: u16 = 10;
-/// Of so many arrivals one may be in a hurry.
+/// At most one in this many arrivals may come from a closed-loop client.
 const COUNT_PER_HURRIED: u64 = 8;
-/// After so many short gaps in a row one connection ends the pauses by itself: they would keep its share small.
+/// This many consecutive short gaps on one connection disable pausing, which would otherwise keep
+/// its share of arrivals small.
 const STREAK_MAX: u8 = 16;
 
-/// What is remembered of a connection.
+/// A connection's recent arrival pattern.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Beat {
-    /// When something last came, on a clock that wraps.
+    /// The last arrival time, on a wrapping clock.
     came_ms: u16,
     /// Short gaps in a row.
     streak: u8,
 }
 
 impl Beat {
-    /// A connection has been opened. Its first bytes are waited for.
+    /// Treats the first bytes of a new connection as latency-sensitive.
     pub(super) fn new(now_ms: u64) -> Self {
         Self { came_ms: wrapped(now_ms), streak: 1 }
     }
@@ -45,7 +47,7 @@ fn wrapped(ms: u64) -> u16 {
     ms as u16
 }
 
-/// The arrivals of a shard.
+/// A shard's arrival statistics.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     begin_ms: u64,
@@ -57,7 +59,6 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Something has come on a connection.
     pub(super) fn came(&mut self, beat: &mut Beat, now_ms: u64) {
         let length_ms = now_ms.saturating_sub(self.begin_ms);
         if length_ms >= WINDOW_MS {
@@ -81,7 +82,8 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// For a second, each of so many connections brings something at these moments of each round. Whether it ends with pauses.
+    /// Simulates one second in which each connection sends at the given offsets of each round.
+    /// Returns whether pausing ends up enabled.
     fn pauses(pace: &mut Pace, (conn_count, round_ms): (u64, u64), moments_ms: &[u64]) -> bool {
         let begin_ms = pace.begin_ms + WINDOW_MS;
         let mut beats: Vec<Beat> = (0..conn_count).map(|_| Beat::new(begin_ms)).collect();

@@ -1,4 +1,4 @@
-//! A node for tests: shards with a machine of the test's own, on real sockets.
+//! A test node: shards that run a custom state machine on real sockets.
 
 #![allow(dead_code, unreachable_pub, reason = "each test file uses a part")]
 #![expect(
@@ -27,7 +27,7 @@ use jindou_net::{
     Shards, ShardsSettings, bind, probe, raise_open_files, start,
 };
 
-/// How long anything may take.
+/// The timeout for every wait.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Both drivers; only epoll where the kernel has no io_uring.
@@ -40,7 +40,7 @@ pub fn drivers() -> Vec<DriverKind> {
     kinds
 }
 
-/// Nothing to do now, or ever.
+/// No pending work and no timer.
 pub const IDLE: Stepped = Stepped { more: false, wake_at_ms: None };
 
 /// Adds a write to the outbox.
@@ -50,7 +50,7 @@ pub fn write(outbox: &mut Outbox, conn: ConnId, bytes: &[u8]) {
     outbox.effects.push(Effect::Write { conn, range: start..outbox.bytes.len() });
 }
 
-/// Sends back what comes.
+/// Echoes input.
 pub fn echo(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
     for event in inbox.events.drain(..) {
         match event {
@@ -85,7 +85,7 @@ pub fn pausing() -> impl Machine {
     }
 }
 
-/// Performs nothing.
+/// Ignores effects, but panics on warnings.
 pub struct Nobody;
 
 impl Executor for Nobody {
@@ -96,16 +96,15 @@ impl Executor for Nobody {
     }
 }
 
-/// What a node of a test is made of.
 pub struct Plan {
     pub driver: DriverKind,
     pub shard_count: u16,
     pub net: NetSettings,
     pub http: HttpSettings,
     pub admission: Admission,
-    /// Clients speak TLS.
+    /// Enables client TLS.
     pub tls: Option<ClientTls>,
-    /// Connections go to the shards that it finds.
+    /// Enables shard affinity.
     pub homes: Option<Homes>,
 }
 
@@ -164,7 +163,7 @@ impl Plan {
     }
 }
 
-/// Answers every request with what it was; under `/ask` after asking the shard.
+/// Responds with a summary of the request. `/ask` first sends a request to the shard.
 struct Service(Handle);
 
 impl HttpService for Service {
@@ -238,7 +237,7 @@ impl Drop for Node {
     }
 }
 
-/// Waits for something that has no event of its own.
+/// Polls until a condition holds.
 pub fn wait_until(is_true: impl Fn() -> bool, text: impl Fn() -> String) {
     let begin = Instant::now();
     while !is_true() {
@@ -273,7 +272,7 @@ pub fn is_closed(stream: &mut TcpStream) -> bool {
     }
 }
 
-/// Sends bytes and wants them back.
+/// Sends bytes and asserts that they are echoed.
 pub fn check_echo(stream: &mut TcpStream, bytes: &[u8]) {
     stream.write_all(bytes).unwrap();
     assert_eq!(read(stream, bytes.len()), bytes);

@@ -56,7 +56,7 @@ fn a_thousand_connections_get_their_own_bytes_back() {
     }
 }
 
-/// Less than its output may hold, so that only time tells.
+/// The output stays below the size limit, so only the timeout applies.
 #[test]
 fn who_takes_nothing_of_what_waits_for_it_is_cut_off() {
     for driver in drivers() {
@@ -65,7 +65,7 @@ fn who_takes_nothing_of_what_waits_for_it_is_cut_off() {
         plan.net.output_size_max = 1 << 30;
         let node = plan.start(|_| echo);
         let mut slow = node.connect();
-        // It may be cut off before the end.
+        // The server may disconnect before the write completes.
         let _ = slow.write_all(&vec![7; 32 << 20]);
         check_echo(&mut node.connect(), b"quick");
         node.wait_for(0, |counters| counters.open.get());
@@ -98,7 +98,7 @@ fn who_has_filled_a_buffer_to_the_byte_holds_none() {
     }
 }
 
-/// G18: the answer of a full inbox leaves nobody unread.
+/// G18: backpressure from a full inbox starves no connection.
 #[test]
 fn when_a_step_has_room_for_one_read_those_who_flood_take_turns() {
     const READ_COUNT: usize = 8;
@@ -121,7 +121,7 @@ fn when_a_step_has_room_for_one_read_those_who_flood_take_turns() {
         });
         let mut streams = [(); 3].map(|()| node.connect());
         node.wait_for(3, |counters| counters.open.get());
-        // The shard stands still until all have sent.
+        // Block the shard until all clients have sent.
         let guard = held.lock().unwrap();
         let bytes = vec![b'f'; READ_COUNT * (16 << 10)];
         streams.iter_mut().for_each(|stream| stream.write_all(&bytes).unwrap());
@@ -137,7 +137,8 @@ fn when_a_step_has_room_for_one_read_those_who_flood_take_turns() {
     }
 }
 
-/// A read ends at an urgent byte, which is no part of the stream. Some clients send one to see whether the peer is there.
+/// A read stops at an urgent byte, which is not part of the stream. Some clients send one as a
+/// liveness probe.
 #[test]
 fn bytes_behind_an_urgent_one_are_read() {
     for node in echo_nodes(1) {
@@ -164,7 +165,7 @@ fn many_who_each_send_a_little_gather_and_lose_nothing() {
             assert!(Instant::now() < end, "the shard does not pause");
             for streams in streams.chunks_mut(8) {
                 streams.iter_mut().for_each(|stream| stream.write_all(b"g").unwrap());
-                // This is the pace of the load.
+                // Paces the load.
                 std::thread::sleep(Duration::from_millis(1));
             }
             round_count += 1;
@@ -205,7 +206,7 @@ fn a_slow_reader_costs_only_itself() {
         slow.set_write_timeout(Some(Duration::from_millis(200))).unwrap();
         let chunk = vec![7; 64 << 10];
         let begin = Instant::now();
-        // Writes until the server cuts the connection off.
+        // Write until the server disconnects.
         loop {
             assert!(begin.elapsed() < PATIENCE, "the slow reader was not cut off");
             check_echo(&mut other, b"still here");
@@ -242,7 +243,7 @@ fn a_half_closed_socket_gets_its_answers_and_the_end() {
     }
 }
 
-/// Answers `n` bytes of anything with `n` kibibytes, then closes.
+/// Responds to `n` bytes with `n` KiB, then closes.
 fn answer_and_close(_: Now, inbox: &mut Inbox, outbox: &mut Outbox) -> Stepped {
     for event in inbox.events.drain(..) {
         if let Event::Bytes { conn, range } = event {
@@ -282,7 +283,7 @@ fn a_peer_that_never_closes_is_cut_off() {
         let mut plan = Plan::new(driver, 1);
         plan.net.close_ms = 100;
         let node = plan.start(|_| answer_and_close);
-        // One that reads its answer and stays, and one that does not even read.
+        // One client reads its response but stays open; the other never reads.
         let mut polite = node.connect();
         polite.write_all(b"q").unwrap();
         let mut got = Vec::new();

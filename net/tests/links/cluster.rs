@@ -1,4 +1,4 @@
-//! Nodes with links in one process, what they have seen, and things that stand between them.
+//! Test support: in-process nodes with recorded link events, a proxy and a mock peer.
 
 use std::{
     io::{Read, Write},
@@ -29,7 +29,7 @@ use jindou_net::{
 
 use crate::common::{IDLE, Nobody, PATIENCE, connect};
 
-/// What a shard was told.
+/// A recorded `LinkInbound` callback.
 #[derive(Clone, Debug)]
 pub(crate) enum Seen {
     Envelopes { shard: u16, from: ShardAddr, body: Bytes },
@@ -39,7 +39,7 @@ pub(crate) enum Seen {
     Refused { refusal: Refusal },
 }
 
-/// Admits members, and anybody for a control message.
+/// Admits members, and any node for a control message.
 pub(crate) struct Members(pub(crate) Mutex<Vec<u64>>);
 
 impl Gatekeeper for Members {
@@ -53,7 +53,8 @@ impl Gatekeeper for Members {
     }
 }
 
-/// Answers a raft frame with where it came to, control messages with an echo.
+/// Records events. Echoes Raft frames with their destination, and control messages with their
+/// sender.
 struct Ears {
     shard: u16,
     seen: flume::Sender<Seen>,
@@ -61,7 +62,7 @@ struct Ears {
 
 impl LinkInbound for Ears {
     fn raft(&self, from: NodeId, group: u16, frame: Bytes, respond: Responder) {
-        // Silence is asked for.
+        // This payload suppresses the response.
         if frame != "nothing" {
             let head = format!("{} {} {group} ", from.0, self.shard);
             respond([head.as_bytes(), &frame].concat().into());
@@ -103,7 +104,6 @@ impl LinkInbound for Ears {
 
 type Command = Box<dyn FnOnce(&Links) + Send>;
 
-/// What a node of a test is made of.
 #[derive(Clone)]
 pub(crate) struct Plan {
     pub(crate) driver: DriverKind,
@@ -115,7 +115,7 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn new(driver: DriverKind, node: u64, shard_count: u16) -> Self {
-        // The first start of each node; a test that restarts one counts on.
+        // The first incarnation. Restart tests increment it.
         let settings = LinkSettings::new(NodeId(node), node * 100, shard_count, 64);
         Self { driver, settings, cluster_id: 7, secret: None, members: (1..=9).collect() }
     }
@@ -185,7 +185,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Runs something on a shard's thread, and brings the result.
+    /// Runs a closure on a shard's thread and returns its result.
     pub(crate) fn on<T: Send + 'static>(
         &self,
         shard: u16,
@@ -196,14 +196,14 @@ impl Node {
         result.recv_timeout(PATIENCE).unwrap()
     }
 
-    /// Runs something on a shard's thread some time.
+    /// Schedules a closure on a shard's thread.
     pub(crate) fn post(&self, shard: u16, run: impl FnOnce(&Links) + Send + 'static) {
         let (commands, waker) = &self.commands[usize::from(shard)];
         commands.send(Box::new(run)).unwrap();
         waker.wake();
     }
 
-    /// Awaits something on a shard's thread, and brings the result.
+    /// Runs a future on a shard's thread and returns its result.
     pub(crate) fn wait_on<T: Send + 'static>(
         &self,
         shard: u16,
@@ -212,7 +212,7 @@ impl Node {
         self.ask_on(shard, run).recv_timeout(PATIENCE).unwrap()
     }
 
-    /// The same, without waiting.
+    /// Like `wait_on`, but returns a receiver for the result.
     pub(crate) fn ask_on<T: Send + 'static>(
         &self,
         shard: u16,
@@ -236,7 +236,7 @@ impl Node {
         }
     }
 
-    /// The next thing that the test looks for; others are passed over.
+    /// Waits for the first matching event, discarding others.
     pub(crate) fn wait_for<T>(&self, mut find: impl FnMut(Seen) -> Option<T>) -> T {
         let begin = Instant::now();
         loop {
@@ -248,7 +248,7 @@ impl Node {
         }
     }
 
-    /// Waits until one shard, or each, was told that a node has a state.
+    /// Waits until every shard has reported a matching state for `node`.
     pub(crate) fn wait_for_peer(&self, node: u64, is: impl Fn(PeerState) -> bool) {
         let mut left: Vec<u16> = (0..self.shard_count).collect();
         while !left.is_empty() {
@@ -314,7 +314,7 @@ impl Drop for Node {
     }
 }
 
-/// Stands in front of a node and can cut what goes through it.
+/// A TCP proxy that can drop its connections.
 pub(crate) struct Proxy {
     pub(crate) address: SocketAddr,
     streams: Arc<Mutex<Vec<TcpStream>>>,
@@ -351,7 +351,7 @@ impl Proxy {
                 };
                 client.set_nodelay(true).unwrap();
                 server.set_nodelay(true).unwrap();
-                // Nothing comes through that could not be cut.
+                // Register before forwarding, so that `cut` covers every connection.
                 kept.lock().unwrap().push(client.try_clone().unwrap());
                 for (from, to) in [(&client, &server), (&server, &client)] {
                     let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
@@ -362,7 +362,7 @@ impl Proxy {
         Self { address, streams, is_open }
     }
 
-    /// Cuts the newest connection only, or all.
+    /// Drops the `count` newest connections.
     pub(crate) fn cut(&self, count: usize) {
         let mut streams = self.streams.lock().unwrap();
         for stream in streams.drain(..).rev().take(count) {
@@ -370,7 +370,7 @@ impl Proxy {
         }
     }
 
-    /// Whether connections come through from now on.
+    /// Enables or disables new connections.
     pub(crate) fn set_open(&self, is_open: bool) {
         self.is_open.store(is_open, Ordering::SeqCst);
     }
@@ -387,7 +387,7 @@ fn copy(from: TcpStream, mut to: TcpStream, rate: Option<u32>) {
     let _ = to.shutdown(std::net::Shutdown::Both);
 }
 
-/// One end of a link that the test itself plays, with one shard and no secret.
+/// A scripted link endpoint with one shard and no secret.
 pub(crate) struct Actor {
     pub(crate) stream: TcpStream,
     reader: FrameReader,
@@ -424,14 +424,14 @@ impl Actor {
         Self { stream, reader: FrameReader::new(1 << 24) }
     }
 
-    /// Dials, and says `hello`. What the answer is, the test sees.
+    /// Connects and sends `hello` without reading the response.
     pub(crate) fn dial(address: SocketAddr, hello: &Hello) -> Self {
         let mut actor = Self::new(connect(address));
         actor.say(&Frame::Hello(hello.encode().into()));
         actor
     }
 
-    /// Dials, up to the welcome.
+    /// Connects and completes the handshake.
     pub(crate) fn enter(address: SocketAddr, hello: &Hello) -> Self {
         let mut actor = Self::dial(address, hello);
         assert!(matches!(actor.hear(), Some(Frame::Challenge(_))));
@@ -440,7 +440,7 @@ impl Actor {
         actor
     }
 
-    /// Accepts a link as `side`, up to the welcome.
+    /// Accepts a link as `side` and completes the handshake.
     pub(crate) fn accept(listener: &TcpListener, side: Side) -> Self {
         let mut actor = Self::new(listener.accept().unwrap().0);
         let Some(Frame::Hello(body)) = actor.hear() else {
@@ -471,7 +471,7 @@ impl Actor {
                 Ok(0) => return None,
                 Ok(size) => self.reader.push(&buffer[..size]),
                 Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => return None,
-                // A read with a time-out is not begun again by itself.
+                // A read with a timeout is not restarted automatically.
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
                 Err(error) => panic!("{error}"),
             }
@@ -479,7 +479,7 @@ impl Actor {
     }
 }
 
-/// A moment, where nothing is to be waited for.
+/// Sleeps when there is no event to wait for.
 pub(crate) fn pause(ms: u64) {
     std::thread::sleep(Duration::from_millis(ms));
 }

@@ -1,18 +1,18 @@
-//! What links promise to those who use them, whatever is between the nodes. The real ones and those
-//! of the simulator are held to the same (`sim/tests/links.rs` has this file, too).
+//! The link contract, tested against both real and simulated links (`sim/tests/links.rs` includes
+//! this file).
 
 use std::ops::Range;
 
 /// Node 1 with one shard and node 2 with two, which have links to each other.
 pub(crate) trait Pair {
-    /// Waits until node 1 was told that its links to node 2 are up, or down.
+    /// Waits until node 1 reports its links to node 2 as up or down.
     fn wait_for(&self, is_up: bool);
     /// Node 1 sends these numbers to a shard of node 2, each as an envelope of its own.
     fn send(&self, shard: u16, numbers: Range<u64>);
     /// Waits for the next number at node 2, and the shard that got it.
     fn next(&self) -> (u16, u64);
-    /// Node 1 asks a slot's replica on node 2, which answers with its shard, the slot and the text,
-    /// unless that is "nothing".
+    /// Sends a Raft request to node 2, which responds with its shard, the group and the text. The
+    /// text "nothing" gets no response.
     fn ask(&self, slot: u16, text: &str) -> PendingResponse;
     /// The connections from node 1 to node 2 fail.
     fn cut(&self);
@@ -21,7 +21,7 @@ pub(crate) trait Pair {
 /// Waits for a response; `None`: the links failed.
 pub(crate) type PendingResponse = Box<dyn FnOnce() -> Option<String>>;
 
-/// The numbers of an epoch begin here, times its own number.
+/// Epoch `n` sends numbers starting at `n * EPOCH`.
 const EPOCH: u64 = 1_000_000;
 
 /// Each shard gets all that was sent to it, once and in order.
@@ -42,7 +42,7 @@ pub(crate) fn keep_order(pair: &impl Pair) {
     }
 }
 
-/// Between up and down everything arrives, and after a loss nothing does, until the next up.
+/// A failure loses only a suffix: nothing arrives after a gap until the links are up again.
 pub(crate) fn lose_only_the_end(pair: &impl Pair) {
     for epoch in 0..4 {
         pair.wait_for(true);
@@ -72,7 +72,7 @@ pub(crate) fn lose_only_the_end(pair: &impl Pair) {
     }
 }
 
-/// A request goes to the shard of its slot; if its links fail, whoever waits is told.
+/// A request reaches its Raft group's shard, or fails if the links do.
 pub(crate) fn answer_or_say_that_they_failed(pair: &impl Pair) {
     pair.wait_for(true);
     for slot in 0..5 {

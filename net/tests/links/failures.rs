@@ -1,4 +1,4 @@
-//! Links that break, peers that stall, strangers.
+//! Broken links, stalled peers and invalid input.
 
 use std::{
     io::{Read, Write},
@@ -57,7 +57,7 @@ fn a_node_that_stays_away_is_dead_and_may_come_back() {
         a.wait_for_peer(2, |state| state == PeerState::Down);
         a.wait_for_peer(2, |state| state == PeerState::Dead);
         assert!(begin.elapsed() >= Duration::from_millis(1_400));
-        // Its own way in was open all the time. It learns that it was given up.
+        // Node 2's outgoing links never failed, but are closed when it is declared dead.
         b.wait_for_peer(1, |state| state == PeerState::Down);
         b.wait_for_up(1);
         assert!(!a.on(0, |links| links.is_up(NodeId(2))));
@@ -116,7 +116,7 @@ fn a_shard_that_stalls_is_down_for_others_and_does_not_blame_them() {
         b.post(0, |_| pause(1_200));
         a.wait_for_peer(2, |state| state == PeerState::Down);
         a.wait_for_up(2);
-        // Pongs lay in its sockets all the time.
+        // The pongs were waiting in its socket buffers.
         let status = b.on(0, |links| links.status());
         assert_eq!(status[0].resets, 0, "{:?}", status[0].trouble);
     }
@@ -170,19 +170,19 @@ fn a_peer_that_does_not_read_costs_its_own_bundle() {
         let answer =
             a.wait_on(0, |links| links.call(NodeId(3), 0, FIRST, Bytes::from_static(b"x")));
         assert_eq!(answer.unwrap(), "1 0 0 x");
-        // What had left before comes in whole frames, then the end.
+        // Data sent earlier arrives as complete frames, followed by EOF.
         while actor.hear().is_some() {}
     }
 }
 
-/// Pings wait behind a large frame on a slow network: what moves is alive.
+/// Pings queue behind a large frame on a slow network, so send progress counts as liveness.
 #[test]
 fn a_large_frame_that_leaves_slowly_is_no_silence() {
     for driver in drivers() {
         let a = Plan::new(driver, 1, 1).start();
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None);
         let socket = socket.unwrap();
-        // What the peer's kernel holds is not on its way any more.
+        // Data in the peer's receive buffer produces no further send progress.
         socket.set_recv_buffer_size(64 << 10).unwrap();
         let any = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
         socket.bind(&any.into()).unwrap();
@@ -229,7 +229,7 @@ fn a_frame_over_the_bound_closes_that_link_only() {
         assert_eq!(numbers(&body), [0, 0]);
         actor.stream.write_all(&((1 << 20) + 1_u32).to_le_bytes()).unwrap();
         assert_eq!(actor.hear(), None);
-        // Nor is anything taken that has no place there.
+        // Unexpected frames also close the link.
         for wrong in [Frame::Welcome, Frame::Pong(1), Frame::Hello(Bytes::from_static(b"x"))] {
             let mut actor = Actor::enter(a.address, &hello(2, 5));
             actor.say(&wrong);
@@ -263,7 +263,7 @@ fn garbage_and_silence_on_the_port_harm_nobody() {
             let _ = stream.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n");
             drop(stream);
         }
-        // Silent ones: bounded in number, then in time.
+        // Idle sockets are limited in number, then by the timeout.
         let mut silent: Vec<_> = (0..60).map(|_| connect(a.address)).collect();
         for stream in &mut silent {
             assert!(is_closed(stream));
@@ -275,7 +275,7 @@ fn garbage_and_silence_on_the_port_harm_nobody() {
     }
 }
 
-/// A node that says something before this one knows that it is there is heard after that.
+/// Envelopes that arrive before the peer is reported up are delivered afterwards.
 #[test]
 fn what_a_new_incarnation_sends_comes_after_the_word_that_it_is_up() {
     for driver in drivers() {

@@ -1,4 +1,4 @@
-//! Who is refused, and with what words.
+//! Handshake authentication and rejection messages.
 
 use bytes::Bytes;
 use jindou_core::id::NodeId;
@@ -15,7 +15,7 @@ use crate::{
     common::drivers,
 };
 
-/// What `a` says to a dialler with this hello.
+/// Returns the rejection that `a` sends for this hello.
 fn answer(a: &Node, hello: &Hello) -> (RefusalCode, String) {
     let mut actor = Actor::dial(a.address, hello);
     let frame = match actor.hear() {
@@ -64,10 +64,10 @@ fn each_refusal_says_what_to_do() {
         check(&far, RefusalCode::NoSuchShard, "node 1 has 2 shards, there is no shard 2");
         let outsider = with(&|h| h.side.node = NodeId(20));
         check(&outsider, RefusalCode::NotMember, "node 20 is not a member");
-        // Handed over to the other shard, which says the same.
+        // The result is the same after a handoff to another shard.
         let outsider = with(&|h| (h.side.node, h.wanted) = (NodeId(20), 1));
         check(&outsider, RefusalCode::NotMember, "node 20 is not a member");
-        // A range that holds our version is spoken; a fresh node has no cluster yet.
+        // An overlapping version range is accepted, as is a new node without a cluster ID.
         let rolling = with(&|h| h.version_max = 9);
         drop(Actor::enter(a.address, &rolling));
         let fresh = with(&|h| h.side.cluster_id = 0);
@@ -89,7 +89,7 @@ fn a_node_id_belongs_to_one_incarnation_at_a_time() {
         let (code, text) = answer(&a, &other);
         assert_eq!(code, RefusalCode::InUse);
         assert!(text.starts_with("node id 2 is in use by 127.0.0.1"), "{text}");
-        // Control messages of a second node with that id are not taken either.
+        // Control messages from the duplicate node are rejected too.
         other.purpose = Purpose::Control;
         assert_eq!(answer(&a, &other).0, RefusalCode::InUse);
         drop(first);
@@ -120,7 +120,7 @@ fn the_refused_learn_it_once_and_come_in_when_they_may() {
         assert_eq!(refusal.text, "node 2 is not a member: let it join first");
         crate::cluster::pause(500);
         let again = b.events.try_iter().filter(|seen| matches!(seen, Seen::Refused { .. })).count();
-        // The other shard's, at most.
+        // At most one more, from the other shard.
         assert!(again <= 1);
         assert_eq!(b.on(0, |links| links.status()[0].refusal.clone()), Some(refusal));
         a.gate.0.lock().unwrap().push(2);
@@ -177,7 +177,7 @@ fn a_secret_that_both_know_must_be_the_same() {
             let at = a.address.to_string();
             let outcome = b.wait_on(0, |links| links.control_at(at, Bytes::new()));
             assert!(matches!(outcome, Err(LinkError::Refused(_))));
-            // Learned later: the same secret lets it in.
+            // The node is admitted once it has the secret.
             if words.contains("node 2 has no") {
                 b.identity.set_secret(configured(b"one"));
                 b.wait_for_up(1);
@@ -186,7 +186,7 @@ fn a_secret_that_both_know_must_be_the_same() {
     }
 }
 
-/// The acceptor proves too: who only claims to know the secret is not believed, in neither role.
+/// Authentication is mutual: claiming to have the secret is not enough in either role.
 #[test]
 fn a_proof_is_checked_on_both_sides() {
     for driver in drivers() {
@@ -208,7 +208,7 @@ fn a_proof_is_checked_on_both_sides() {
             };
             assert_eq!(refusal.code, RefusalCode::Secret);
         }
-        // The acceptor's proof sent back is none of the dialler's.
+        // A reflected proof is rejected.
         let mut actor = Actor::dial(a.address, &claim);
         let Some(Frame::Challenge(body)) = actor.hear() else {
             panic!();

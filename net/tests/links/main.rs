@@ -1,4 +1,4 @@
-//! Links between the shards of nodes: order, failures, refusals, bounds.
+//! Links between nodes: ordering, failures, rejections and limits.
 
 #![expect(
     clippy::unwrap_used,

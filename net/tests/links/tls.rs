@@ -1,4 +1,4 @@
-//! Links with TLS: what they carry, and whom they refuse.
+//! TLS links: traffic and certificate verification.
 
 use std::{
     io::{self, Read, Write},
@@ -37,7 +37,7 @@ const OTHER_IS_TLS: &str =
 const OTHER_IS_PLAIN: &str =
     "the other node does not speak TLS: cluster.tls must be set on all nodes or none";
 
-/// A CA of a test.
+/// A test CA.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 /// A certificate and its key, in PEM form.
@@ -58,12 +58,12 @@ impl Authority {
         Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
     }
 
-    /// A certificate of a node that others reach under `names`.
+    /// Issues a node certificate for `names`.
     fn pair(&self, names: &[&str]) -> Pair {
         self.pair_of(names, &[])
     }
 
-    /// The same with URIs.
+    /// Like `pair`, with URI alternative names.
     fn pair_of(&self, names: &[&str], uris: &[&str]) -> Pair {
         let names: Vec<_> = names.iter().map(|&name| name.to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
@@ -82,7 +82,7 @@ impl Authority {
 }
 
 impl Pair {
-    /// What a node makes of it that believes `authority`.
+    /// Builds a configuration that trusts `authority`.
     fn tls(&self, authority: &Authority) -> Result<LinkTls, TlsError> {
         tls(&self.certificate, &self.key, &authority.0.pem())
     }
@@ -194,7 +194,7 @@ fn a_certificate_that_names_a_node_is_good_for_no_other() {
     let first = of(&["https://example.com/", "jindou://node/1"]);
     for driver in drivers() {
         let a = node(driver, 1, 2, Some(first.clone()));
-        // It has the key of the first node, and says so of itself only.
+        // Uses node 1's key under its own node ID.
         let thief = node(driver, 2, 2, Some(first.clone()));
         let c = node(driver, 3, 1, Some(of(&["jindou://node/30", "jindou://node/3"])));
         let unnamed = node(driver, 4, 1, Some(authority.node()));
@@ -212,7 +212,7 @@ fn a_certificate_that_names_a_node_is_good_for_no_other() {
             dialer.dial(1, a.address);
             dialer.wait_for_up(1);
         }
-        // Where names are wanted, those without are refused.
+        // If node IDs are required, certificates without one are rejected.
         let strict = of(&["jindou://node/5"]).of_node(NodeId(5), true).unwrap();
         let strict = node(driver, 5, 1, Some(strict));
         unnamed.dial(5, strict.address);
@@ -233,9 +233,9 @@ fn a_certificate_of_another_ca_is_refused_with_a_text() {
     let others = [Authority::named("b"), Authority::new()];
     for (driver, other) in drivers().into_iter().flat_map(|d| others.iter().map(move |o| (d, o))) {
         let b = node(driver, 2, 2, Some(authority.node()));
-        // It believes nobody here, and nobody believes it.
+        // Neither side trusts the other.
         let a = node(driver, 1, 1, Some(other.node()));
-        // It believes the others, but shows what they do not believe.
+        // Trusts the cluster, but presents an untrusted certificate.
         let shown = other.pair(&["127.0.0.1"]).tls(&authority).unwrap();
         let c = node(driver, 3, 1, Some(shown));
         for (dialer, text) in [
@@ -289,7 +289,7 @@ fn plain_and_tls_refuse_each_other_with_a_text_on_both_sides() {
 
 type Stream = StreamOwned<ClientConnection, TcpStream>;
 
-/// Dials as a member with TLS, up to the welcome.
+/// Connects as a member over TLS and completes the handshake.
 fn enter(authority: &Authority, address: SocketAddr, hello: &Hello) -> Stream {
     let pair = authority.pair(&["127.0.0.1"]);
     let mut roots = RootCertStore::empty();
@@ -358,8 +358,8 @@ fn garbage_after_the_handshake_closes_that_link_only() {
             let counter = &a.counters()[0].links_accepted;
             wait_until(|| counter.get() == count, || format!("{} links", counter.get()));
         };
-        // Garbage instead of a record, in a record that was sealed with another key, and as a
-        // frame's length under a good seal.
+        // Three cases: an invalid record, a record encrypted with another key, and an oversized
+        // frame in a valid record.
         let garbage: [&[u8]; 2] =
             [&[0xAA; 64], &[[0x17, 3, 3, 0, 32].as_slice(), &[7; 32]].concat()];
         for bytes in garbage {
@@ -381,7 +381,7 @@ fn garbage_after_the_handshake_closes_that_link_only() {
     }
 }
 
-/// A shard that reads nothing until its links are down: what waits for it is bounded.
+/// Output queued for a shard that stops reading is bounded.
 #[test]
 fn a_peer_that_does_not_read_costs_its_own_bundle() {
     let authority = Authority::new();

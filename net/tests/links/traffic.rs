@@ -1,4 +1,4 @@
-//! What is sent arrives.
+//! Delivery of envelopes, requests and pings.
 
 use std::{
     cell::RefCell,
@@ -84,7 +84,7 @@ fn a_request_goes_to_the_shard_of_its_slot_and_its_response_comes_back() {
         let place = Place::Shard(ShardId(1));
         let answer = b.wait_on(2, move |links| links.call(NodeId(1), 9, place, sent)).unwrap();
         assert_eq!(answer.slice(answer.len() - big.len()..), big);
-        // Counted on links of either side: here a node asks on one that it was dialled on.
+        // Traffic includes incoming links, which carried the large request.
         let status = a.on(1, |links| links.status());
         let size = big.len() as u64;
         assert!(status[0].bytes_in > size && status[0].bytes_out > size, "{status:?}");
@@ -121,12 +121,12 @@ fn control_messages_go_to_peers_and_to_addresses() {
             links.control(NodeId(2), Place::Shard(ShardId(0)), Bytes::from_static(b"who leads?"))
         });
         assert_eq!(answer.unwrap(), "1 who leads?");
-        // An answer may take longer than a member may be silent.
+        // A response may take longer than the idle timeout of member links.
         let at = b.address.to_string();
         let slow = Bytes::from_static(b"slow");
         let answer = a.wait_on(1, move |links| links.control_at(at, slow));
         assert_eq!(answer.unwrap().1, "1 slow");
-        // Not a member anywhere, and told an address only.
+        // A non-member that knows only an address.
         let mut plan = Plan::new(driver, 10, 1);
         plan.cluster_id = 0;
         let fresh = plan.start();
@@ -175,12 +175,12 @@ fn pings_tell_both_sides_that_the_other_is_there() {
     }
 }
 
-/// Behind something that can cut them off.
+/// Two nodes connected through a proxy.
 struct Pair {
     a: Node,
     b: Node,
     proxy: Proxy,
-    /// What has come to `b` in one piece and was not looked at.
+    /// Numbers received by `b` but not yet consumed.
     came: RefCell<VecDeque<(u16, u64)>>,
 }
 
@@ -196,7 +196,7 @@ impl Pair {
 
 impl contract::Pair for Pair {
     fn wait_for(&self, is_up: bool) {
-        // Links come back when the test asks for it, not while it still sends.
+        // Reconnect only when the test waits for it, not while it is still sending.
         if is_up {
             self.proxy.set_open(true);
         }

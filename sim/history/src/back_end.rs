@@ -1,5 +1,5 @@
-//! What a back end is told by webhooks, and what it asks for: who is there, whose phone is to ring, who is
-//! logged out (docs/http-api.md#webhooks).
+//! Checks online status webhooks, offline notifications and forced logouts
+//! (docs/http-api.md#webhooks).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Findings, History, Limits};
 
-/// An item of `user.onlinestatus`, in the order in which they were told.
+/// A `user.onlinestatus` item, recorded in delivery order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Status {
     pub uid: String,
@@ -19,7 +19,7 @@ pub struct Status {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Offline {
     pub uid: String,
-    /// Of the message.
+    /// The message ID.
     pub id: i64,
     /// When the receiver got the event.
     pub at: u64,
@@ -33,13 +33,13 @@ pub struct Logout {
     pub answered: Option<u64>,
 }
 
-/// A main device, the only one, went away with messages that had come to it and that it had not acknowledged.
+/// A user's only master device disconnected with received but unacknowledged messages.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Unacked {
     pub uid: String,
     pub connection: u64,
     pub at: u64,
-    /// Of the messages.
+    /// The message IDs.
     pub ids: Vec<i64>,
 }
 
@@ -50,7 +50,7 @@ pub(super) fn check(history: &History, limits: &Limits, found: &mut Findings) {
     check_unacked(history, heal, found);
 }
 
-/// The last word on a user is right in the end, also of those whose node has died.
+/// Each user's last reported status is correct, even if the user's node crashed.
 fn check_statuses(history: &History, found: &mut Findings) {
     for (uid, is_told) in told_online(&history.statuses) {
         let mut sessions = history.sessions.iter().filter(|session| session.uid == uid);
@@ -62,7 +62,7 @@ fn check_statuses(history: &History, found: &mut Findings) {
     }
 }
 
-/// Who is online with any device, as far as it was told.
+/// Whether each user was last reported online on any device.
 pub fn told_online(statuses: &[Status]) -> BTreeMap<&str, bool> {
     let mut devices = BTreeMap::new();
     for Status { uid, device_flag, is_online } in statuses {
@@ -75,7 +75,7 @@ pub fn told_online(statuses: &[Status]) -> BTreeMap<&str, bool> {
     users
 }
 
-/// Nobody is left in whom a call has logged out everywhere.
+/// No session survives a logout of all devices.
 fn check_logouts(history: &History, heal: u64, found: &mut Findings) {
     for Logout { uid, sent, answered } in &history.logouts {
         let Some(due) = answered.map(|at| at + heal) else { continue };
@@ -90,10 +90,12 @@ fn check_logouts(history: &History, heal: u64, found: &mut Findings) {
     }
 }
 
-/// Whoever is back so soon may be there before anybody asks, and reads what it has missed.
+/// A user who reconnects within this time may be online before the offline check, and syncs
+/// instead.
 const SOON: u64 = 1_000_000_000;
 
-/// `msg.offline` also comes for what a main device never acknowledged, unless its user is there again.
+/// `msg.offline` also covers messages that a master device never acknowledged, unless the user
+/// reconnects.
 fn check_unacked(history: &History, heal: u64, found: &mut Findings) {
     let told: BTreeSet<_> = history.offline.iter().map(|event| (event.id, &event.uid)).collect();
     for Unacked { uid, at, ids, .. } in &history.unacked {
@@ -111,7 +113,7 @@ fn check_unacked(history: &History, heal: u64, found: &mut Findings) {
     }
 }
 
-/// Whether nothing was done to the cluster in this time, or so shortly before that it may still heal.
+/// Whether no fault or recovery period overlaps this interval.
 fn is_calm(history: &History, heal: u64, (from, to): (u64, u64)) -> bool {
     let touches = |start: u64, end: u64| start <= to && end.saturating_add(heal) >= from;
     !history.faults.iter().any(|fault| touches(fault.start, fault.end))

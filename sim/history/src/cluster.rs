@@ -1,4 +1,4 @@
-//! G12 to G14: a cluster with a majority takes writes, soon after anything that happens to it.
+//! G12 to G14: a cluster with a quorum accepts writes soon after any fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,11 +8,12 @@ use super::delivery::Members;
 use super::record::{DISK_FULL, Outcome};
 use super::{Attempt, Facts, Fault, Findings, History, Kind, Limits, Message};
 
-/// Acknowledgements of a failover are looked at for so long after it began.
+/// How long acknowledgements are examined after a failover starts.
 const LOOK: u64 = 30_000_000_000;
-/// A connection may have ended so long before its node when it was heard last.
+/// A session's recorded end is its last receive time, which may precede its node's failure by this
+/// much.
 const SILENT: u64 = 3_000_000_000;
-/// A session that began less than this before a node died may be out of step with the next leader.
+/// A session younger than this when a node fails may be out of sync with the next leader.
 const YOUNG: u64 = 2_000_000_000;
 
 pub(super) fn check(facts: &Facts<'_>, limits: &Limits, found: &mut Findings) {
@@ -39,7 +40,7 @@ pub(super) fn check(facts: &Facts<'_>, limits: &Limits, found: &mut Findings) {
     }
 }
 
-/// Times in which a channel owed an acknowledgement and gave none.
+/// Per channel, the intervals with pending sends and no acknowledgement.
 type Waits<'a> = BTreeMap<&'a str, Vec<(u64, u64)>>;
 
 fn waits<'a>(facts: &Facts<'a>) -> Waits<'a> {
@@ -57,7 +58,7 @@ fn waits<'a>(facts: &Facts<'a>) -> Waits<'a> {
     let mut out = Waits::new();
     for (channel, mut all) in channels {
         all.sort_unstable();
-        // The earliest wanted of those that are acknowledged here or later.
+        // The earliest scheduled time among messages acknowledged here or later.
         let mut owed = u64::MAX;
         let mut places: Vec<(u64, u64)> = Vec::new();
         for (acked, wanted) in all.iter().rev() {
@@ -77,8 +78,8 @@ fn waits<'a>(facts: &Facts<'a>) -> Waits<'a> {
     out
 }
 
-/// G12: with a majority, and some time after it has come back, every channel takes writes. Each fault gives
-/// that time anew: a writer's next node may be the one that is cut off next.
+/// G12: every channel accepts writes within the recovery time while there is a quorum. Each fault
+/// restarts that time, because a writer may fail over to the node that is partitioned next.
 fn check_writes(history: &History, waits: &Waits<'_>, heal: u64, found: &mut Findings) {
     let excuse = |fault: &Fault| {
         let end = if fault.quorum { fault.start } else { fault.end };
@@ -109,10 +110,10 @@ fn check_writes(history: &History, waits: &Waits<'_>, heal: u64, found: &mut Fin
     }
 }
 
-/// A request gets an answer, or a reason to try again: never silence.
+/// Every request gets a result or a retryable error.
 fn check_silence(history: &History, limits: &Limits, found: &mut Findings) {
     for silence in &history.silences {
-        // A node that is cut off from the others still answers its clients.
+        // A partitioned node must still respond to its clients.
         let touched = |fault: &Fault| {
             let during = fault.start <= silence.to && fault.end >= silence.from;
             let harmed = match fault.kind {
@@ -133,15 +134,16 @@ fn check_silence(history: &History, limits: &Limits, found: &mut Findings) {
     }
 }
 
-/// Content up to this size fits every frame to its receivers, whatever else stands in that.
+/// Payloads up to this size fit a RECV frame regardless of its other fields.
 const FITS: usize = 700 << 10;
 
-/// Whether no node takes it, whatever state the cluster is in.
+/// Whether the attempt was rejected for its size, independently of cluster state.
 fn is_too_large(attempt: &Attempt) -> bool {
     attempt.is_refused() && attempt.payload.len() > FITS
 }
 
-/// A member is not refused for good, whatever state the cluster is in: that would end its message.
+/// No cluster state may cause a permanent rejection of a member's message, which would not be
+/// retried.
 fn check_refusals(facts: &Facts<'_>, found: &mut Findings) {
     let members = Members::new(&facts.history.memberships);
     let fits = |attempt: &&Attempt| attempt.payload.len() <= FITS;
@@ -162,7 +164,7 @@ fn check_refusals(facts: &Facts<'_>, found: &mut Findings) {
     }
 }
 
-/// Longest time without an acknowledgement that was owed, over the channels.
+/// The distribution across channels of the longest acknowledgement gap.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Gaps {
     pub channels: usize,
@@ -199,13 +201,13 @@ pub fn gaps(history: &History) -> Vec<Gaps> {
     history.faults.iter().map(|fault| longest(&waits, fault.start, until(history, fault))).collect()
 }
 
-/// How long the effects of a fault are its own.
+/// The end of the period attributed to a fault.
 fn until(history: &History, fault: &Fault) -> u64 {
     let later = history.faults.iter().map(|other| other.start).filter(|at| *at > fault.start);
     later.min().unwrap_or(u64::MAX).min(fault.end.max(fault.start.saturating_add(LOOK)))
 }
 
-/// G13: one node dies, and every channel acknowledges soon again.
+/// G13: every channel resumes acknowledging soon after one node fails.
 fn check_failover(
     history: &History,
     waits: &Waits<'_>,
@@ -213,7 +215,7 @@ fn check_failover(
     limits: &Limits,
     found: &mut Findings,
 ) {
-    // While others still come back from what happened to them, it is more than one node.
+    // This is not a single-node failure if other nodes are still recovering.
     let just = limits.failover.as_nanos() as u64;
     let is_alone =
         |other: &Fault| other.start >= fault.start || other.end.saturating_add(just) < fault.start;
@@ -221,7 +223,7 @@ fn check_failover(
         return;
     }
     let to = until(history, fault);
-    // A wait that goes on into the next fault is that one's doing.
+    // A gap that extends into the next fault is attributed to that fault.
     let last = if limits.is_crowded { to.saturating_sub(just) } else { to };
     let gaps = longest(waits, fault.start, last);
     if gaps.p99 > limits.failover {
@@ -229,8 +231,8 @@ fn check_failover(
     }
 }
 
-/// G13: one node dies or stops, and whoever reads at another then stays connected. Looked at until something
-/// else happens: then a session may have missed a push, and must end.
+/// G13: readers on other nodes stay connected when one node fails or stops. Checked only until
+/// another kind of fault, after which a session may have missed a push and must close.
 fn check_calm(history: &History, found: &mut Findings) {
     let is_single = |fault: &&Fault| {
         let kinds = [Kind::Kill, Kind::Vanish, Kind::Wipe, Kind::Stop];
@@ -257,7 +259,7 @@ fn check_calm(history: &History, found: &mut Findings) {
     }
 }
 
-/// G13, G14: a graceful stop, or a node that joins, costs a client that retries once nothing.
+/// G13, G14: one retry is enough during a graceful stop or a join.
 fn check_graceful(facts: &Facts<'_>, fault: &Fault, found: &mut Findings) {
     let rule = if fault.kind == Kind::Stop { "G13" } else { "G14" };
     let during = |message: &Message<'_>| {
@@ -280,7 +282,7 @@ fn check_graceful(facts: &Facts<'_>, fault: &Fault, found: &mut Findings) {
     }
 }
 
-/// G14: replicas and leaders are even over the nodes, the new one among them.
+/// G14: replicas and leaders are balanced across all nodes, including the new one.
 fn check_spread(history: &History, fault: &Fault, found: &mut Findings) {
     let Some(spread) = history.spreads.iter().rfind(|spread| spread.at >= fault.end) else {
         return;

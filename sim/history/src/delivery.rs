@@ -1,4 +1,4 @@
-//! G8 and G9: who gets a message, and who does not.
+//! G8 and G9: messages are delivered to all members, and only to members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ pub(super) fn check(facts: &Facts<'_>, found: &mut Findings) {
     }
 }
 
-/// Who belongs to which group when.
+/// Channel membership over time.
 pub(super) struct Members<'a>(BTreeMap<&'a str, BTreeMap<&'a str, Vec<&'a Membership>>>);
 
 impl<'a> Members<'a> {
@@ -29,18 +29,18 @@ impl<'a> Members<'a> {
         Self(all)
     }
 
-    /// Changes of one membership, in the order in which they were asked for.
+    /// Changes to one membership, in request order.
     pub(super) fn changes(&self, channel: &str, uid: &str) -> &[&'a Membership] {
         let changes = self.0.get(channel).and_then(|of| of.get(uid));
         changes.map_or(&[], Vec::as_slice)
     }
 
-    /// Everybody who was ever asked to be in a channel.
+    /// Every user with a membership change in the channel.
     fn of(&self, channel: &str) -> impl Iterator<Item = &'a str> {
         self.0.get(channel).into_iter().flat_map(|of| of.keys().copied())
     }
 
-    /// Whether a change may still happen at `to`, because nobody answered it.
+    /// Whether an unacknowledged change may still take effect at `to`.
     fn is_open(&self, (channel, uid): (&str, &str), added: bool, to: u64) -> bool {
         let is_it = |change: &&Membership| {
             change.added == added && change.answered.is_none() && change.sent <= to
@@ -48,7 +48,7 @@ impl<'a> Members<'a> {
         self.changes(channel, uid).iter().any(is_it)
     }
 
-    /// Whether `uid` was a member throughout, whatever unanswered changes did.
+    /// Whether `uid` was a member throughout, whatever the outcome of unacknowledged changes.
     pub(super) fn must(&self, channel: &str, uid: &str, from: u64, to: u64) -> bool {
         if self.is_open((channel, uid), false, to) {
             return false;
@@ -58,14 +58,15 @@ impl<'a> Members<'a> {
             if change.added {
                 is = is || change.answered.is_some_and(|answered| answered <= from);
             } else if change.sent <= to {
-                // Even if it was over before `from`, only a later addition makes sure.
+                // Even after a removal that completed before `from`, only a later addition restores
+                // certainty.
                 is = false;
             }
         }
         is
     }
 
-    /// Whether `uid` may have been a member at some moment of this time.
+    /// Whether `uid` may have been a member at any time in the interval.
     pub(super) fn may(&self, channel: &str, uid: &str, from: u64, to: u64) -> bool {
         if self.is_open((channel, uid), true, to) {
             return true;
@@ -114,8 +115,8 @@ fn placed<'a>(facts: &'a Facts<'_>) -> BTreeMap<&'a str, Placed<'a>> {
     channels
 }
 
-/// G8: a connection that was open before a message was sent and until all had settled got it; one
-/// that was closed earlier got all up to the last that it got.
+/// G8: a connection receives every message sent after it opened. If it closed before the cluster
+/// settled, there is no gap before the last message it received.
 fn check_sessions(facts: &Facts<'_>, members: &Members<'_>, found: &mut Findings) {
     let channels = placed(facts);
     let mut pushed: BTreeMap<u64, BTreeMap<&str, BTreeSet<u32>>> = BTreeMap::new();
@@ -153,7 +154,7 @@ fn check_sessions(facts: &Facts<'_>, members: &Members<'_>, found: &mut Findings
     }
 }
 
-/// Messages that a session should have got, and did not.
+/// Messages that a session should have received but did not.
 fn missing<'a>(
     session: &'a Session,
     settled: u64,
@@ -165,13 +166,13 @@ fn missing<'a>(
     (messages.iter())
         .filter(move |(seq, sender, message)| {
             let due = to_the_end || *seq < last;
-            // What it sent itself goes to its other connections only.
+            // A user's own messages go only to their other connections.
             due && *sender != session.uid && message.sent > session.open && !got.contains(seq)
         })
         .map(|(seq, _, message)| (*seq, *message))
 }
 
-/// G8: what a user was pushed, and what it read after each reconnect, leave no gap.
+/// G8: a user's pushes and post-reconnect syncs together leave no gap.
 fn check_readers(facts: &Facts<'_>, members: &Members<'_>, found: &mut Findings) {
     let mut known: BTreeMap<(&str, &str), BTreeSet<u32>> = BTreeMap::new();
     for push in &facts.history.pushes {

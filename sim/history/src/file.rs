@@ -1,4 +1,4 @@
-//! Histories on disk: a JSON value a line, in the order of the kinds.
+//! Saves and loads histories as JSON Lines, grouped by record type.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write};

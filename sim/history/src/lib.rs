@@ -1,10 +1,10 @@
-//! The checker: what clients did and saw, and what was done to the nodes, held against G1 to G14.
+//! Checks a history of client operations and faults against guarantees G1 to G14.
 //!
-//! A time-out or a lost connection makes an attempt *unknown*: its message may be there, once, or
-//! not at all. Times are nanoseconds of one clock; an attempt counts as sent just before its bytes
-//! are written, as answered just after they were read, so every rule errs on the safe side.
+//! A timeout or disconnect makes an attempt *unknown*: its message may be stored once or not at
+//! all. Times are nanoseconds on one clock. An attempt is timestamped just before its write and
+//! just after its response is read, so all checks are conservative.
 //!
-//! A history that lacks a kind of record (no sessions, no faults) is not held against its rules.
+//! Checks are skipped if the history lacks the records they need, such as sessions or faults.
 
 #![expect(
     clippy::cast_possible_truncation,
@@ -44,7 +44,7 @@ pub use record::{
 };
 pub use stream::{Append, Stream, StreamSeen, Words};
 
-/// All that was done and seen.
+/// All recorded operations, observations and faults.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub attempts: Vec<Attempt>,
@@ -67,23 +67,23 @@ pub struct History {
     pub offline: Vec<Offline>,
     /// Users that never connect, if `msg.offline` is enabled.
     pub never_online: Vec<String>,
-    /// When everything had settled; 0: it was not waited for.
+    /// When the cluster settled, or 0 if the run did not wait for that.
     pub settled: u64,
 }
 
-/// How long the promises leave.
+/// Time limits of the guarantees.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// After a fault begins or ends, until presence and writes are right again (G11, G12).
+    /// Recovery time for presence and writes after a fault starts or ends (G11, G12).
     pub heal: Duration,
-    /// Until a connection whose client has gone counts as dead (G11).
+    /// Time to detect a dead client connection (G11).
     pub idle: Duration,
-    /// Without an acknowledgement on a channel when one node of several is killed (G13).
+    /// Maximum gap between a channel's acknowledgements when one of several nodes is killed (G13).
     pub failover: Duration,
-    /// For an answer, whatever it says.
+    /// Maximum time to any response, including an error.
     pub answer: Duration,
-    /// Faults may follow each other at once, as in the simulator: G13 is then asked only of those
-    /// that begin when the others are long over, and up to the next.
+    /// Faults may occur back to back, as in the simulator. G13 then applies only to faults that
+    /// start well after the previous one, and only until the next.
     pub is_crowded: bool,
 }
 
@@ -99,10 +99,10 @@ impl Default for Limits {
     }
 }
 
-/// A promise that was broken.
+/// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// `G1` to `G14`, or what it is about.
+    /// `G1` to `G14`, or the name of another check.
     pub rule: &'static str,
     pub text: String,
 }
@@ -113,12 +113,12 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Everything in `history` that breaks G1 to G14 or what messages.md says; empty when all hold.
+/// Returns all violations of G1 to G14 and of the behaviour in messages.md.
 pub fn check(history: &History) -> Vec<Violation> {
     check_within(history, &Limits::default())
 }
 
-/// The same, with other limits.
+/// Like [`check`], with custom limits.
 pub fn check_within(history: &History, limits: &Limits) -> Vec<Violation> {
     let mut found = Findings::default();
     let facts = Facts::gather(history, &mut found);
@@ -141,7 +141,7 @@ pub fn assert_holds(history: &History) {
     assert!(found.is_empty(), "{}", summary(&found));
 }
 
-/// How often each rule was broken, and the first times.
+/// Formats the count and first examples of violations for each rule.
 pub fn summary(found: &[Violation]) -> String {
     let mut rules: BTreeMap<&str, Vec<&Violation>> = BTreeMap::new();
     for violation in found {
@@ -166,10 +166,10 @@ impl Findings {
     }
 }
 
-/// Channel, sender, client_msg_no, content: what makes a message the same one (G4).
+/// A message's identity: channel, sender, client_msg_no and content (G4).
 type Key<'a> = (&'a str, &'a str, &'a str, Content<'a>);
 
-/// What a hook has added to a content stands behind this: it is the same message without.
+/// Precedes content appended by a hook, which is not part of the message's identity.
 pub const CHANGED: &[u8] = b"\0changed ";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -177,7 +177,7 @@ struct Content<'a>(&'a [u8]);
 
 impl<'a> Content<'a> {
     fn of(payload: &'a [u8]) -> Self {
-        // No hook changes a long one.
+        // Hooks do not modify long payloads.
         let mut places = payload.windows(CHANGED.len()).take(2_000);
         let changed = places.position(|part| part == CHANGED);
         Self(&payload[..changed.unwrap_or(payload.len())])
@@ -191,20 +191,20 @@ impl fmt::Debug for Content<'_> {
     }
 }
 
-/// What is known of a message over all its attempts.
+/// A message, aggregated over all its attempts.
 #[derive(Default)]
 struct Message<'a> {
     attempts: Vec<&'a Attempt>,
     wanted: u64,
-    /// First moment at which it may have been taken.
+    /// The earliest time it could have been accepted.
     sent: u64,
-    /// First moment at which it was acknowledged.
+    /// The time of the first acknowledgement.
     acked: Option<u64>,
-    /// Where it stands in the settled history.
+    /// Its seq in the settled history.
     seq: Option<u32>,
 }
 
-/// A history, ordered for the rules.
+/// A history indexed for the checks.
 struct Facts<'a> {
     history: &'a History,
     messages: BTreeMap<Key<'a>, Message<'a>>,

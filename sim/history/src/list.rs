@@ -1,5 +1,4 @@
-//! Lists of conversations: the newest message comes first, and what is cut is cut after that
-//! (docs/messages.md#list-order).
+//! Conversation lists are sorted by newest message before pagination (docs/messages.md#list-order).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,16 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{Facts, Findings};
 
-/// The conversations of a user in the order in which they were given, after all had settled.
+/// A user's conversation list, as returned after the cluster settled.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Listing {
     pub uid: String,
-    /// The first page of so many was asked for; None: all.
+    /// The size of the requested first page; `None` for the full list.
     pub page_size: Option<usize>,
     pub places: Vec<Place>,
 }
 
-/// A conversation by its newest message.
+/// A conversation and its newest message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
     pub channel: String,

@@ -1,4 +1,4 @@
-//! G1 to G7: what a channel is.
+//! G1 to G7: durability, ordering and consistency of a channel's log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +53,7 @@ pub(super) fn gather<'a>(
     messages
 }
 
-/// G2: 1..n without a hole.
+/// G2: seqs are 1..n without gaps.
 fn check_dense(history: &History, found: &mut Findings) {
     for read in &history.reads {
         for (expected, stored) in (read.from..).zip(&read.messages) {
@@ -66,7 +66,7 @@ fn check_dense(history: &History, found: &mut Findings) {
     }
 }
 
-/// G2, G3: a seq names one message, for every reader, whatever the way.
+/// G2, G3: a seq identifies the same message in every read and push.
 fn check_one_order(history: &History, found: &mut Findings) {
     let mut named: BTreeMap<(&str, u32), &Stored> = BTreeMap::new();
     let reads = history
@@ -84,7 +84,7 @@ fn check_one_order(history: &History, found: &mut Findings) {
     }
 }
 
-/// G4: a content of a sender stands once under a client_msg_no in a channel, and no id stands twice.
+/// G4: a channel contains each (sender, client_msg_no, content) and each message ID at most once.
 fn check_once(settled: &BTreeMap<&str, &Read>, found: &mut Findings) {
     for (channel, read) in settled {
         let (mut numbers, mut ids) = (BTreeMap::new(), BTreeMap::new());
@@ -101,7 +101,7 @@ fn check_once(settled: &BTreeMap<&str, &Read>, found: &mut Findings) {
     }
 }
 
-/// G5: what is read was sent, and not refused.
+/// G5: every observed message was sent and not rejected.
 fn check_known(history: &History, messages: &BTreeMap<Key<'_>, Message<'_>>, found: &mut Findings) {
     let reads = (history.reads.iter())
         .flat_map(|read| read.messages.iter().map(|stored| (key(&read.channel, stored), read.end)));
@@ -124,7 +124,7 @@ fn check_known(history: &History, messages: &BTreeMap<Key<'_>, Message<'_>>, fou
     }
 }
 
-/// G1: what was acknowledged is there, as it was acknowledged.
+/// G1: acknowledged messages are stored with the acknowledged ID and seq.
 fn check_kept(
     messages: &BTreeMap<Key<'_>, Message<'_>>,
     settled: &BTreeMap<&str, &Read>,
@@ -164,7 +164,8 @@ fn check_real_time(messages: &BTreeMap<Key<'_>, Message<'_>>, found: &mut Findin
     }
     for (channel, mut placed) in channels {
         placed.sort_by_key(|(seq, _)| *seq);
-        // The latest sent among those before; nothing after may have been acknowledged by then.
+        // The latest send time among lower seqs. No higher seq may have been acknowledged before
+        // it.
         let mut latest = (0, 0);
         for (seq, message) in placed {
             if message.acked.is_some_and(|acked| acked < latest.1) {
@@ -181,8 +182,8 @@ fn check_real_time(messages: &BTreeMap<Key<'_>, Message<'_>>, found: &mut Findin
     }
 }
 
-/// G6: one connection's sends to a channel keep the order in which they were written. Only messages
-/// with a single attempt that was not rejected count: which of several was taken cannot be told.
+/// G6: a connection's sends to a channel keep their order. Only messages with a single non-rejected
+/// attempt count, because it is unknown which of several succeeded.
 fn check_written_order(messages: &BTreeMap<Key<'_>, Message<'_>>, found: &mut Findings) {
     let mut written: BTreeMap<(u64, &str), Vec<(u64, u32)>> = BTreeMap::new();
     for (key, message) in messages {
@@ -203,7 +204,7 @@ fn check_written_order(messages: &BTreeMap<Key<'_>, Message<'_>>, found: &mut Fi
     }
 }
 
-/// G6: RECVs of a channel leave a connection in seq order; only a repeated one may look back.
+/// G6: a connection receives a channel's RECVs in seq order, except for retransmissions.
 fn check_push_order(history: &History, found: &mut Findings) {
     let mut last: BTreeMap<(u64, &str), (u32, BTreeSet<i64>)> = BTreeMap::new();
     for push in &history.pushes {
@@ -220,8 +221,8 @@ fn check_push_order(history: &History, found: &mut Findings) {
     }
 }
 
-/// G7: a read holds all that was acknowledged before it began, by whichever node. Reads are dense
-/// (G2), so the highest acknowledged seq tells.
+/// G7: a read includes everything that any node acknowledged before it started. Reads have no gaps
+/// (G2), so checking the highest seq is enough.
 fn check_fresh(facts: &Facts<'_>, found: &mut Findings) {
     let mut acked: BTreeMap<&str, Vec<(u64, u32, &str)>> = BTreeMap::new();
     for (key, message) in &facts.messages {
@@ -261,9 +262,9 @@ fn check_fresh(facts: &Facts<'_>, found: &mut Findings) {
     }
 }
 
-/// G7: no reader sees a channel go back: not behind an earlier read, not behind what was pushed.
+/// G7: a read is never older than the reader's earlier reads or pushes.
 fn check_forward(history: &History, found: &mut Findings) {
-    /// What a reader saw, in the order of the moments from which it counts.
+    /// A reader's observation, ordered by the time it takes effect.
     enum Seen {
         Known(u32),
         Read(u32),
@@ -279,7 +280,7 @@ fn check_forward(history: &History, found: &mut Findings) {
         all.push((push.at, Seen::Known(push.message.seq)));
     }
     for ((channel, reader), mut all) in readers {
-        // A read that begins when another ends does not come after it.
+        // A read that starts exactly when another ends is concurrent with it.
         all.sort_by_key(|(at, seen)| (*at, matches!(seen, Seen::Known(_))));
         let mut known = 0;
         for (_, seen) in all {

@@ -1,4 +1,4 @@
-//! G11: who is online.
+//! G11: online status is accurate.
 
 use std::collections::BTreeMap;
 
@@ -42,12 +42,12 @@ pub(super) fn check(history: &History, limits: &Limits, found: &mut Findings) {
     }
 }
 
-/// Whether presence must be right at this moment and node, whatever this fault did.
+/// Whether presence must be correct at this time and node despite the fault.
 fn is_calm(fault: &Fault, seen: &Presence, heal: u64) -> bool {
     let just = |moment: u64| seen.end >= moment && seen.start <= moment + heal;
     let during = seen.end >= fault.start && seen.start <= fault.end;
     let out_of_reach = during && (!fault.quorum || fault.nodes.contains(&seen.node));
-    // Each cut of a flapping network is a fault that began a moment before.
+    // A flapping network always has a recent partition.
     let flaps = during && fault.kind == Kind::Flap;
     !just(fault.start) && !just(fault.end) && !out_of_reach && !flaps
 }

@@ -1,4 +1,4 @@
-//! What clients did and saw, and what was done to the nodes.
+//! History records: client operations, observations and faults.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::file::base64;
 
-/// A message as history gives it.
+/// A stored message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stored {
     pub seq: u32,
@@ -21,7 +21,7 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// A message as the HTTP API shows it. Panics when it is none.
+    /// Parses a message from the HTTP API. Panics if it is malformed.
     pub fn read(message: &Value) -> Self {
         let text = |key: &str| message[key].as_str().unwrap_or_default().to_owned();
         Self {
@@ -37,40 +37,40 @@ impl Stored {
 /// One attempt to send a message. The same (sender, client_msg_no) may be attempted again.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Attempt {
-    /// The channel, by one name for all its members.
+    /// The canonical channel name, which is the same for all members.
     pub channel: String,
     pub sender: String,
     pub client_msg_no: String,
     #[serde(with = "base64")]
     pub payload: Vec<u8>,
-    /// Which connection; every HTTP request is one of its own.
+    /// The connection ID. Each HTTP request has its own.
     pub connection: u64,
-    /// Place among the writes of that connection.
+    /// The position among the connection's writes.
     pub place: u64,
-    /// When the user wanted it sent: earlier than it was, if there was no connection.
+    /// The scheduled send time, which precedes `sent` if the client was disconnected.
     pub wanted: u64,
     pub sent: u64,
     pub outcome: Outcome,
 }
 
-/// How an attempt ended.
+/// The result of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Success was answered. HTTP tells no seq.
+    /// Acknowledged. HTTP responses carry no seq.
     Acked {
         at: u64,
         id: i64,
         seq: Option<u32>,
     },
-    /// A refusal was answered.
+    /// Rejected with a reason code.
     Refused {
         reason: u8,
     },
     Unknown,
 }
 
-/// The refusal that asks for another try. What it answers may have been on its way already (a
-/// leader that lost its majority cannot know), so it counts as unknown.
+/// The retryable error. The outcome is unknown, because a leader that lost its quorum may already
+/// have replicated the message.
 pub const TRY_AGAIN: u8 = 15;
 /// The rejection under load: this attempt stored nothing, and the client may retry.
 pub const RATE_LIMITED: u8 = 22;
@@ -95,7 +95,7 @@ impl Attempt {
     }
 }
 
-/// A channel from seq `from` to its end, as one reader got it.
+/// One read of a channel, from seq `from` to its end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Read {
     pub channel: String,
@@ -103,19 +103,19 @@ pub struct Read {
     pub start: u64,
     pub end: u64,
     pub from: u32,
-    /// Made after all had settled: it says what the channel is.
+    /// Read after the cluster settled, and therefore authoritative.
     pub settled: bool,
     pub messages: Vec<Stored>,
 }
 
 impl Read {
-    /// The last seq of the channel, as far as this read tells.
+    /// The channel's last seq according to this read.
     pub(super) fn last(&self) -> u32 {
         self.messages.last().map_or(self.from - 1, |stored| stored.seq)
     }
 }
 
-/// A RECV, in the order in which its connection got them.
+/// A RECV, recorded in arrival order per connection.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Push {
     pub uid: String,
@@ -125,34 +125,34 @@ pub struct Push {
     pub message: Stored,
 }
 
-/// A connection of a user, from CONNACK to when the client saw or made its end.
+/// A user's connection, from CONNACK until the client closed it or saw it close.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Session {
     pub uid: String,
     pub connection: u64,
     pub node: u16,
     pub open: u64,
-    /// None while it lives.
+    /// `None` while open.
     pub closed: Option<u64>,
 }
 
-/// A change of who belongs to a channel. The members that a group begins with are added, too.
+/// A membership change. Initial members are recorded as additions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Membership {
     pub channel: String,
     pub uid: String,
     pub added: bool,
     pub sent: u64,
-    /// When it was acknowledged; None: it may have happened, or still happen.
+    /// The acknowledgement time. If `None`, the change may have been applied or may apply later.
     pub answered: Option<u64>,
 }
 
-/// A user says to have read a channel, or deletes what there is in it.
+/// A request to mark a conversation read or to delete it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Position {
     pub channel: String,
     pub uid: String,
-    /// Up to this message; None: to its end.
+    /// The seq up to which it applies; `None` for the whole channel.
     pub seen: Option<u32>,
     pub deletes: bool,
     pub sent: u64,
@@ -172,7 +172,7 @@ pub struct Conversation {
     pub state: Option<Counts>,
 }
 
-/// The numbers of a conversation.
+/// A conversation's seqs and unread count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
     pub last_seq: u32,
@@ -180,7 +180,7 @@ pub struct Counts {
     pub unread: u32,
 }
 
-/// Who of these users is online, as a node tells it.
+/// A node's response to an online status query.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Presence {
     pub node: u16,
@@ -190,35 +190,35 @@ pub struct Presence {
     pub online: Vec<String>,
 }
 
-/// What was done to the cluster.
+/// An injected fault.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fault {
     pub kind: Kind,
-    /// To these nodes.
+    /// The affected nodes.
     pub nodes: Vec<u16>,
     pub start: u64,
-    /// When it was over: healed, continued, or serving again.
+    /// When the nodes were reconnected, resumed or serving again.
     pub end: u64,
-    /// Whether a majority could work together in between.
+    /// Whether a quorum remained available during the fault.
     pub quorum: bool,
 }
 
 /// Kinds of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
-    /// SIGKILL, or an end by itself because the disk reports errors.
+    /// SIGKILL, or an exit caused by disk errors.
     Kill,
     /// SIGSTOP.
     Pause,
-    /// No packet from or to these hosts, then SIGKILL: nobody is told.
+    /// Network isolation followed by SIGKILL, so that no connection is reset.
     Vanish,
-    /// No packet between these nodes and the others, one way or both.
+    /// A one-way or two-way partition between these nodes and the rest.
     Cut,
-    /// The same, begun and ended again and again until the fault is over.
+    /// A partition that repeatedly starts and heals.
     Flap,
     /// Free space is below the reserve.
     DiskFull,
-    /// Late and lost packets, or a slow disk.
+    /// Packet delay and loss, or a slow disk.
     Slow,
     /// SIGKILL, and the data directory emptied.
     Wipe,
@@ -228,7 +228,7 @@ pub enum Kind {
     Join,
 }
 
-/// A request on an open connection to a node without a fault that got no answer in time.
+/// A request that timed out on an open connection to a healthy node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Silence {
     pub what: String,
@@ -237,7 +237,7 @@ pub struct Silence {
     pub to: u64,
 }
 
-/// How slots are spread, as a node tells it: node to (replicas, leaders).
+/// Raft group placement reported by a node: (replicas, leaders) per node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Spread {
     pub at: u64,

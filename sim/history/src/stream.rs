@@ -1,5 +1,5 @@
-//! Streams: every event that was answered is there once, whatever its id, and the lane ends when it is
-//! told to (docs/messages.md#streams).
+//! Streams: every acknowledged event appears once regardless of its ID, and a close event closes
+//! the substream (docs/messages.md#streams).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,28 +7,28 @@ use serde::{Deserialize, Serialize};
 
 use super::{Findings, History};
 
-/// A stream of words, a word an event, as its back end appended it and as it was read in the end.
+/// A stream with one token per event: the backend's appends and the final reads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Stream {
     pub channel: String,
     pub client_msg_no: String,
-    /// No two events had the same id, but for the first and the last.
+    /// Event IDs are unique, except that the first and last are equal.
     pub ids_differ: bool,
-    /// One after the other.
+    /// In send order.
     pub appends: Vec<Append>,
     pub seen: Vec<StreamSeen>,
 }
 
-/// An event, sent again until it was answered.
+/// An event that was retried until acknowledged.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Append {
     pub words: Words,
     pub tries: u32,
-    /// Whether the last try was answered.
+    /// Whether the last attempt was acknowledged.
     pub is_answered: bool,
 }
 
-/// What an event does.
+/// The kind and content of a stream event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Words {
     Open,
@@ -38,7 +38,7 @@ pub enum Words {
     Close,
 }
 
-/// A stream in the history of its channel, by one node.
+/// A stream as read from one node's channel history.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StreamSeen {
     pub node: u16,
@@ -58,15 +58,16 @@ pub(super) fn check(history: &History, found: &mut Findings) {
     }
 }
 
-/// What a stream must have come to.
+/// The expected final state of a stream.
 struct Wanted<'a> {
-    /// In this order.
+    /// The required deltas, in order.
     words: Vec<&'a str>,
-    /// A try without an answer may have been taken, at any time after it.
+    /// Unacknowledged attempts, which may be applied at any later time.
     more: BTreeMap<&'a str, u32>,
-    /// A snapshot that may have come twice, or not at all, leaves open what stands.
+    /// False if a snapshot may have been applied twice or never, which leaves the content
+    /// undetermined.
     is_certain: bool,
-    /// The cluster can tell an event that directly follows itself.
+    /// Whether the cluster can detect consecutive duplicates.
     knows_repeats: bool,
     is_closed: bool,
 }
@@ -125,8 +126,8 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// The first word that stands twice, if it follows itself. What was late counts as new, and from then on
-/// ids differ no more.
+/// The first duplicate delta, if it is consecutive. A delayed retry counts as new, after which IDs
+/// are no longer unique.
 fn doubled<'a>(words: &[&'a str]) -> Option<&'a str> {
     let mut known = BTreeSet::new();
     let again = words.iter().position(|word| !known.insert(*word))?;

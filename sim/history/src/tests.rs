@@ -1,4 +1,4 @@
-//! The checker is itself checked: good histories, and bad ones of every rule made from them.
+//! Tests the checker with valid histories and with mutations that violate each rule.
 
 mod apps;
 mod overload;
@@ -60,7 +60,7 @@ fn read(start: u64, count: u32) -> Read {
     }
 }
 
-/// Rules that `change` makes a good history break.
+/// The rules violated after applying `change` to a valid history.
 fn broken(change: impl FnOnce(&mut History)) -> Vec<&'static str> {
     rules(good(), change)
 }
@@ -179,7 +179,7 @@ fn g6_an_acked_message_behind_one_sent_later_is_found() {
 #[test]
 fn g6_sends_of_one_connection_out_of_order_are_found() {
     let swapped = broken(|h| {
-        // All in flight at once, so that only the written order tells.
+        // All are concurrent, so only the write order constrains them.
         for attempt in &mut h.attempts {
             attempt.sent = 10;
         }
@@ -236,7 +236,7 @@ fn member(uid: &str, added: bool, sent: u64) -> Membership {
     Membership { channel: CHANNEL.to_owned(), uid: uid.to_owned(), added, sent, answered }
 }
 
-/// The good history with members, sessions, faults and a settled end: seen by Bob, who reads once.
+/// Extends the valid history with members, sessions, faults and a settled end. Bob syncs once.
 fn clustered() -> History {
     let mut history = good();
     // Message 1 comes by the sync after his reconnect, the others by push.
@@ -272,7 +272,7 @@ fn fault(kind: Kind, start: u64, end: u64) -> Fault {
     Fault { kind, nodes: vec![2], start, end, quorum: true }
 }
 
-/// Message `place` waits for its acknowledgement from `sent` to `acked`, alone in the channel.
+/// Makes the attempt at index `place` the only pending one from `sent` to `acked`.
 fn late(history: &mut History, place: usize, sent: u64, acked: u64) {
     let attempt = &mut history.attempts[place];
     (attempt.wanted, attempt.sent) = (sent, sent);
@@ -354,7 +354,7 @@ fn g9_a_message_pushed_to_a_removed_member_is_found() {
         })
     };
     assert_eq!(after(35), ["G9"]);
-    // Sent before the removal was acknowledged: either is right.
+    // Sent before the removal was acknowledged, so either outcome is valid.
     assert!(after(40).is_empty());
     let added_again = rules(clustered(), |h| {
         h.memberships.push(member("bob", false, 35));
@@ -388,7 +388,7 @@ fn g10_what_was_read_for_certain_is_not_unread_and_the_rest_is() {
     assert!(read_at(26, Some(27), 2).is_empty());
     assert_eq!(read_at(26, Some(27), 1), ["G10"]);
     assert_eq!(read_at(26, Some(27), 3), ["G10"]);
-    // While 3 was on its way, and unanswered.
+    // Concurrent with message 3, and unacknowledged.
     assert!(read_at(32, Some(33), 1).is_empty() && read_at(32, Some(33), 2).is_empty());
     assert!(read_at(26, None, 4).is_empty() && read_at(26, None, 0).is_empty());
 }
@@ -415,11 +415,11 @@ fn g11_wrong_presence_is_found_once_it_had_time_to_heal() {
     };
     assert_eq!(seen(55 * S, &[]), ["G11"]);
     assert_eq!(seen(55 * S, &["bob", "cid"]), ["G11"]);
-    // The fault began, or was over, a moment before.
+    // The fault started or ended just before.
     assert!(seen(5 * S, &[]).is_empty() && seen(25 * S, &["cid"]).is_empty());
-    // Long enough after its begin, though the node is still away.
+    // The recovery time has passed, although the node is still down.
     assert_eq!(seen(15 * S, &[]), ["G11"]);
-    // Unless it goes and comes all the time.
+    // A flapping network is exempt.
     let flapping = rules(clustered(), |h| {
         h.faults[0].kind = Kind::Flap;
         (h.presences[0].start, h.presences[0].end) = (15 * S, 15 * S + 1);
@@ -440,7 +440,7 @@ fn g12_a_channel_that_takes_no_writes_is_found() {
     };
     assert_eq!(slow(true), ["G12"]);
     assert!(slow(false).is_empty());
-    // The writer meets two nodes, one after the other, that are cut off.
+    // The writer hits two partitioned nodes in succession.
     let twice = |second| {
         rules(clustered(), move |h| {
             h.faults[0].kind = Kind::Cut;
@@ -504,7 +504,7 @@ fn g13_a_slow_failover_is_found() {
     assert!(failover(4 * S).is_empty());
 }
 
-/// Bob's connection to node 1 ends while this happens to a node.
+/// Bob's connection to node 1 closes during a fault on `node`.
 fn loses_bob(kind: Kind, node: u16) -> Vec<&'static str> {
     rules(clustered(), move |h| {
         h.faults = vec![Fault { nodes: vec![node], ..fault(kind, 5 * S, 30 * S) }];
@@ -520,7 +520,7 @@ fn g13_a_connection_that_ends_because_another_node_dies_is_found() {
     assert!(loses_bob(Kind::Cut, 2).is_empty());
 }
 
-/// Message 4 fails so often within a fault of this kind before it is acknowledged.
+/// Message 4 fails `times` times during the fault before it is acknowledged.
 fn fails(kind: Kind, times: u64) -> Vec<&'static str> {
     rules(clustered(), move |h| {
         h.faults = vec![fault(kind, 39, 30 * S)];

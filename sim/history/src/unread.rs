@@ -1,4 +1,4 @@
-//! G10: what a user has not read, by number. G9: who has left sees no conversation.
+//! G10: unread counts are exact. G9: removed members have no conversation.
 
 use std::collections::BTreeMap;
 
@@ -72,21 +72,21 @@ impl<'a> Channels<'a> {
         Self(all)
     }
 
-    /// At least so much was there at `at`.
+    /// A lower bound of the last seq at time `at`.
     fn low(&self, channel: &str, at: u64) -> u32 {
         let all = self.0.get(channel).into_iter().flatten();
         let there = all.filter(|(_, acked, _)| acked.is_some_and(|acked| acked < at));
         there.map(|(_, _, seq)| *seq).max().unwrap_or(0)
     }
 
-    /// No more was there at `at`.
+    /// An upper bound of the last seq at time `at`.
     fn high(&self, channel: &str, at: u64) -> u32 {
         let all = self.0.get(channel).into_iter().flatten();
         all.filter(|(sent, _, _)| *sent <= at).map(|(_, _, seq)| *seq).max().unwrap_or(0)
     }
 }
 
-/// The highest seq that something has reached: at least, and at most.
+/// Lower and upper bounds of a seq.
 #[derive(Clone, Copy, Default)]
 struct Reach {
     low: u32,
@@ -94,7 +94,7 @@ struct Reach {
 }
 
 impl Reach {
-    /// How far a call goes in a channel that ends with `last`.
+    /// The seq covered by a request, in a channel whose final seq is `last`.
     fn of(channels: &Channels<'_>, position: &Position, last: u32) -> Self {
         let Position { channel, seen, sent, answered, .. } = position;
         let seen = seen.unwrap_or(u32::MAX);
@@ -108,8 +108,8 @@ impl Reach {
     }
 }
 
-/// unread = last seq − read seq, where the read seq is at least the user's own last one. What is deleted is
-/// read, and its conversation is not there until something new comes.
+/// unread = last seq − read seq, where the read seq is at least that of the user's own last
+/// message. Deleting marks messages read and hides the conversation until a new message arrives.
 fn check_exact(
     facts: &Facts<'_>,
     members: &Members<'_>,
@@ -126,7 +126,7 @@ fn check_exact(
     }
     let own = read.messages.iter().filter(|stored| stored.from == *uid);
     let own = own.map(|stored| stored.seq).max().unwrap_or(0);
-    // Joining again begins at the end of the channel, whichever of the requests was carried out.
+    // Rejoining starts at the end of the channel, whichever attempt was applied.
     let changes = members.changes(channel, uid);
     let first = changes.iter().rev().take_while(|change| change.added).last();
     let again = first.zip(changes.last()).filter(|_| changes.len() > 1);

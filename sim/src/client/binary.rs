@@ -1,4 +1,4 @@
-//! Binary frames, with encrypted contents.
+//! The binary protocol, with encrypted payloads.
 
 use jindou_core::wire::{
     crypto::{Cipher, ClientKey},
@@ -9,7 +9,6 @@ use jindou_core::wire::{
 use super::{Channel, Login, SUCCESS, Said, Speech};
 use crate::history::Stored;
 
-/// A client that speaks them.
 pub(super) struct Binary {
     inbound: Inbound,
     key: ClientKey,
@@ -101,7 +100,7 @@ fn bytes(frame: &Frame<'_>) -> Vec<u8> {
     out
 }
 
-/// Adds a payload of any size to a frame without: our own encoder writes none that is too large.
+/// Appends a payload of any size to an empty frame, because the encoder rejects oversized frames.
 fn lengthen(frame: &[u8], payload: &[u8]) -> Vec<u8> {
     let last = frame[1..].iter().position(|byte| byte & 0x80 == 0).expect("the end of a length");
     let (mut out, fields) = (vec![frame[0]], &frame[last + 2..]);

@@ -6,10 +6,9 @@ use serde_json::{Value, json};
 use super::{Channel, Login, SUCCESS, Said, Speech};
 use crate::history::Stored;
 
-/// A client that speaks it.
 #[derive(Default)]
 pub(super) struct Json {
-    /// The begin of an object.
+    /// An incomplete JSON object.
     buffer: Vec<u8>,
 }
 
@@ -74,7 +73,7 @@ fn said(object: &Value) -> Said {
     }
 }
 
-/// A number, or a text of digits.
+/// Parses a JSON number or numeric string.
 fn number(value: &Value) -> i64 {
     let text = value.as_str().and_then(|text| text.parse().ok());
     value.as_i64().or(text).unwrap_or(0)

@@ -1,4 +1,4 @@
-//! A client of a node, over one connection, by one of the protocol's two forms.
+//! A simulated client connection using the binary or JSON-RPC protocol.
 
 mod binary;
 mod json;
@@ -14,36 +14,36 @@ use crate::{
     socket::{Heard, Socket},
 };
 
-/// The code of success.
+/// The success reason code.
 pub const SUCCESS: u8 = 1;
 
-/// A channel as one of its users names it.
+/// A channel from one user's perspective.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Channel {
-    /// A group's id, or the other person's.
+    /// The group ID or the other user's uid.
     pub id: String,
     /// [`PERSON`] or [`GROUP`].
     pub kind: u8,
 }
 
 impl Channel {
-    /// With a person.
+    /// A person channel.
     pub fn person(uid: &str) -> Self {
         Self { id: uid.to_owned(), kind: PERSON }
     }
 
-    /// A group.
+    /// A group channel.
     pub fn group(id: &str) -> Self {
         Self { id: id.to_owned(), kind: GROUP }
     }
 
-    /// As somebody is shown it.
+    /// Builds a channel from the fields of a response.
     pub fn shown(id: &str, kind: u64) -> Self {
         let kind = if kind == u64::from(PERSON) { PERSON } else { GROUP };
         Self { id: id.to_owned(), kind }
     }
 
-    /// One name for a channel, whoever looks at it.
+    /// The canonical name, which is the same for all members.
     pub fn name(&self, uid: &str) -> String {
         if self.kind != PERSON {
             return self.id.clone();
@@ -54,42 +54,41 @@ impl Channel {
     }
 }
 
-/// Who logs in, with what.
+/// Login parameters.
 pub struct Login<'a> {
     pub uid: &'a str,
     /// The device's name.
     pub device: &'a str,
-    /// Its kind.
+    /// The device flag.
     pub flag: u8,
     pub token: &'a str,
     /// Binary frames instead of JSON-RPC.
     pub is_binary: bool,
 }
 
-/// What a client is told.
+/// An event received by a client.
 #[derive(Debug)]
 pub enum Event {
-    /// The answer to a send.
+    /// The response to a send.
     Ack {
-        /// The client's number of the send.
         place: u64,
-        /// [`SUCCESS`], or why not.
+        /// [`SUCCESS`] or an error code.
         reason: u8,
         id: i64,
-        /// Its place.
+        /// The message's seq in its channel.
         seq: u32,
     },
-    /// A message of somebody else.
+    /// An incoming message.
     Recv { channel: Channel, message: Stored, at: u64 },
-    /// The answer to a ping, or an event of a stream.
+    /// A pong or a stream event.
     Other,
-    /// The connection is over.
+    /// The connection closed.
     Closed,
 }
 
-/// What a server says.
+/// A decoded server packet.
 enum Said {
-    /// The answer to the log-in, and whether it was granted.
+    /// The login response, and whether it succeeded.
     Login(bool),
     Ack {
         place: u64,
@@ -102,11 +101,11 @@ enum Said {
         message: Stored,
     },
     Other,
-    /// The connection is about to end.
+    /// The connection is closing.
     End,
 }
 
-/// A form of the protocol: what a client says becomes bytes, and bytes what it is told.
+/// Encodes client packets and decodes server packets for one protocol.
 trait Speech {
     fn login(&mut self, login: &Login<'_>) -> Vec<u8>;
     fn send(&self, place: u64, to: &Channel, client_msg_no: &str, payload: &[u8]) -> Vec<u8>;
@@ -119,14 +118,14 @@ trait Speech {
 pub struct Client {
     socket: Rc<Socket>,
     speech: Box<dyn Speech>,
-    /// What has come, and was not looked at.
+    /// Packets received but not yet consumed.
     said: VecDeque<(Said, u64)>,
     heard: u64,
     is_over: bool,
 }
 
 impl Client {
-    /// Logs in at a shard of a node; `None`: it was refused, or took too long.
+    /// Logs in on a random shard of a node. Returns `None` on rejection or timeout.
     pub async fn login(
         process: &Process,
         login: &Login<'_>,
@@ -147,16 +146,15 @@ impl Client {
         let said = VecDeque::new();
         let mut client = Self { socket, speech, said, heard: 0, is_over: false };
         let answer = timeout(patience, client.hear()).await;
-        // A client that goes without its session closes the connection.
+        // On failure, dropping the client closes the connection.
         matches!(answer, Ok(Some((Said::Login(true), _)))).then_some(client)
     }
 
-    /// Sends a message. `place`: its number on this connection.
+    /// Sends a message, numbered `client_seq` on this connection.
     pub fn send(&self, place: u64, to: &Channel, client_msg_no: &str, payload: &[u8]) {
         self.socket.write(self.speech.send(place, to, client_msg_no, payload));
     }
 
-    /// Asks for a sign of life.
     pub fn ping(&self) {
         self.socket.write(self.speech.ping());
     }
@@ -166,12 +164,12 @@ impl Client {
         self.socket.was_paused_since(since_ns)
     }
 
-    /// When the last thing came that was looked at.
+    /// The arrival time of the last consumed packet.
     pub fn heard(&self) -> u64 {
         self.heard
     }
 
-    /// Whether the node has ended the connection, as far as was looked at.
+    /// Whether a close from the node has been consumed.
     pub fn is_over(&self) -> bool {
         self.is_over
     }
@@ -184,7 +182,7 @@ impl Client {
         self.said.extend(said.into_iter().map(|said| (said, at)));
     }
 
-    /// The next thing; `None`: the connection is over.
+    /// Returns the next packet, or `None` if the connection closed.
     async fn hear(&mut self) -> Option<(Said, u64)> {
         while self.said.is_empty() {
             let heard = self.socket.next().await;
@@ -196,7 +194,7 @@ impl Client {
         (!self.is_over).then_some((said, at))
     }
 
-    /// What comes next. Every message is acknowledged.
+    /// Returns the next event, acknowledging every message.
     pub async fn next(&mut self) -> Event {
         let Some((said, at)) = self.hear().await else { return Event::Closed };
         match said {
@@ -209,7 +207,8 @@ impl Client {
         }
     }
 
-    /// The messages that have come, and that nobody will look at or acknowledge: the device is gone.
+    /// Takes the received messages without acknowledging them, as when a device drops off the
+    /// network.
     pub fn unread(&mut self) -> Vec<Stored> {
         while let Some(heard) = self.socket.take() {
             self.take(heard);

@@ -1,4 +1,4 @@
-//! The links of a shard: to every shard of a peer one, and they are up or down together.
+//! A shard's link bundles: one link to every shard of a peer, all up or down together.
 
 use std::{
     cell::RefCell,
@@ -25,7 +25,7 @@ use super::{
 };
 use crate::runtime::{Executor, Notify, sleep, spawn, timeout};
 
-/// The times of real links, in milliseconds (`LinkSettings::new`).
+/// The timings of real links (`LinkSettings::new`).
 const PING_MS: u64 = 150;
 const TIMEOUT_MS: u64 = 600;
 const SILENCE_MS: u64 = 2_000;
@@ -33,9 +33,9 @@ const DEAD_MS: u64 = 1_500;
 const HANDSHAKE: Duration = Duration::from_millis(1_000);
 const PAUSE_MIN_MS: u64 = 50;
 const PAUSE_MAX_MS: u64 = 1_000;
-/// How patient a node is with one that came back as it was, and for how long.
+/// How long the timeout stays doubled after the same incarnation reconnects.
 const STRAINED_MS: u64 = 30_000;
-/// Ticks that are late by so much say nothing of the peers.
+/// A tick delayed this much times out no peer.
 const LATE_MS: u64 = 2 * PING_MS;
 
 /// The links of one shard.
@@ -49,18 +49,18 @@ pub(super) struct Shard {
     pub(super) inbound: Rc<dyn Inbound>,
     peers: RefCell<BTreeMap<NodeId, Peer>>,
     pub(super) accepted: RefCell<Vec<Rc<Link>>>,
-    /// `None`: links come about with everybody.
+    /// `None` admits every peer.
     pub(super) gate: Option<Rc<Gate>>,
     shard: ShardId,
 }
 
 #[derive(Default)]
 struct Peer {
-    /// Where it may be; the next dial goes to the first of them.
+    /// Candidate addresses. The first is dialled next.
     addresses: VecDeque<String>,
-    /// Which of all peers that were ever set; the task of an older one ends.
+    /// Changes when the peer is re-added, which stops the previous reconnect task.
     generation: u64,
-    /// To each of its shards; empty: it is down.
+    /// One link per remote shard; empty while the peer is down.
     links: Vec<Rc<Link>>,
     incarnation: Option<u64>,
     answered_ms: u64,
@@ -69,12 +69,12 @@ struct Peer {
     is_dead: bool,
     /// The links went down.
     ended: Rc<Notify>,
-    /// It seems to be back.
+    /// Interrupts the reconnect backoff.
     kick: Rc<Notify>,
 }
 
 impl Links {
-    /// The links of a shard of the running process, to each of these nodes.
+    /// Creates the links of a shard in the current process.
     pub fn new(
         network: &Network,
         (node, shard): (NodeId, ShardId),
@@ -96,7 +96,7 @@ impl Links {
         Self(shard)
     }
 
-    /// Keeps links to a node, which is at one of these addresses; without any, ends them.
+    /// Keeps a peer connected at one of these addresses. An empty list removes it.
     pub fn set_peer(&self, node: NodeId, addresses: Vec<String>) {
         if node == self.0.node {
             return;
@@ -127,13 +127,13 @@ impl Links {
         spawn(keep(self.0.clone(), node, generation));
     }
 
-    /// Nodes that links are kept to, and whether they are up.
+    /// The configured peers, and whether each is up.
     pub fn peers(&self) -> Vec<(NodeId, bool)> {
         let peers = self.0.peers.borrow();
         peers.iter().map(|(node, peer)| (*node, !peer.links.is_empty())).collect()
     }
 
-    /// Asks the control plane of a shard of a peer.
+    /// Sends a control request to a peer's shard.
     pub fn control(
         &self,
         to: NodeId,
@@ -148,7 +148,7 @@ impl Links {
         async move { receiver.await.map_err(|_| "the links were reset".to_owned()) }.boxed_local()
     }
 
-    /// The same for whoever listens at an address. Returns who has answered.
+    /// Sends a control request to an address. Also returns the responding node.
     pub fn control_at(
         &self,
         address: String,
@@ -216,12 +216,12 @@ impl Transport for Links {
 }
 
 impl Shard {
-    /// Who listens at an address, a packet later.
+    /// Returns the host at an address after one packet delay.
     async fn host(&self, address: &str) -> Option<Host> {
         let host = self.network.0.hosts.borrow().get(address).cloned();
         match &host {
             Some(host) => self.network.cross(self.node, host.node).await,
-            // Nobody answers: refused at once, or never heard.
+            // No listener: the connection fails.
             None => sleep(Duration::from_millis(1)).await,
         }
         let host = host?;
@@ -245,7 +245,7 @@ impl Shard {
         dialled.chain(self.accepted.borrow().iter().cloned()).collect()
     }
 
-    /// Whether the rules have been told of this incarnation, or will never be.
+    /// Whether this incarnation has been reported as up, or never will be.
     pub(super) fn knows(&self, node: NodeId, incarnation: u64) -> bool {
         let peers = self.peers.borrow();
         peers.get(&node).is_none_or(|peer| peer.incarnation == Some(incarnation))
@@ -298,7 +298,7 @@ impl Shard {
         }
     }
 
-    /// Takes links to all shards of a node.
+    /// Installs the links to all shards of a node.
     fn come_up(&self, node: NodeId, links: Vec<Rc<Link>>) {
         let Some(first) = links.first() else { return };
         let incarnation = first.acceptor.incarnation;
@@ -329,7 +329,7 @@ impl Shard {
         self.ping(node);
     }
 
-    /// Takes a new link in. An older one of the same shard is over.
+    /// Registers an incoming link and closes any older one from the same shard.
     fn take_in(&self, link: &Rc<Link>, from: ShardId) {
         let is_same =
             |other: &Link| other.dialler.shard.upgrade().is_none_or(|shard| shard.shard == from);
@@ -345,7 +345,7 @@ impl Shard {
 }
 
 impl Shard {
-    /// What is needed to dial a peer, as long as it is the same.
+    /// Returns the dial parameters, unless the peer was removed or replaced.
     fn dialling(&self, node: NodeId, generation: u64) -> Option<(String, Rc<Notify>, Rc<Notify>)> {
         let peers = self.peers.borrow();
         let peer = peers.get(&node).filter(|peer| peer.generation == generation)?;
@@ -376,7 +376,8 @@ async fn keep(shard: Rc<Shard>, node: NodeId, generation: u64) {
     }
 }
 
-/// Says hello to every shard of a node. `None`: nobody listens, or another one, or it is not wanted.
+/// Connects to every shard of a node. Returns `None` if there is no listener, a different node or a
+/// rejection.
 async fn dial(shard: &Rc<Shard>, node: NodeId, address: &str) -> Option<Vec<Rc<Link>>> {
     let network = shard.network.clone();
     let host = shard.host(address).await.filter(|host| host.node == node)?;
@@ -394,7 +395,7 @@ async fn dial(shard: &Rc<Shard>, node: NodeId, address: &str) -> Option<Vec<Rc<L
             Link::new(&network, dialler(shard), acceptor)
         })
         .collect();
-    // The acceptor's process must be awake to answer a hello.
+    // A paused process cannot complete the handshake.
     let (welcome, welcomed) = oneshot::channel();
     let (taken, from) = (links.clone(), shard.shard);
     let (own, planted) = (shard.gate.clone(), network.0.planted);
@@ -410,16 +411,16 @@ async fn dial(shard: &Rc<Shard>, node: NodeId, address: &str) -> Option<Vec<Rc<L
                 shard.take_in(link, from);
             }
         }
-        // The dialler may have lost its patience.
+        // The dialler may have timed out.
         let _ = welcome.send(());
     });
     welcomed.await.ok()?;
     network.cross(node, shard.node).await;
-    // It may have been given up meanwhile.
+    // The acceptor may already have closed a link.
     links.iter().all(|link| !link.is_ended.get()).then_some(links)
 }
 
-/// Pings, time-outs, the dead.
+/// Sends pings and detects timeouts and dead peers.
 async fn tick(shard: Weak<Shard>) {
     let mut before_ms = now_ms();
     loop {

@@ -1,4 +1,5 @@
-//! One connection between two shards: frames in order each way, and an end that may go unheard.
+//! One simulated connection between two shards. Frames are ordered in each direction, but a close
+//! may go unnoticed.
 
 use std::{
     cell::{Cell, RefCell},
@@ -24,7 +25,8 @@ use crate::{
 
 /// The approximate size of a frame without its body.
 const HEADER_SIZE: usize = 16;
-/// A run is aborted after so many overflows: a reset loop takes minutes of CPU time to reach the time limit.
+/// A run aborts after this many overflows: a reset loop takes minutes of CPU time to reach the time
+/// limit.
 const OVERFLOWS_MAX: u64 = 500;
 
 pub(super) enum Frame {
@@ -61,7 +63,7 @@ impl Frame {
 }
 
 impl Inner {
-    /// Whether an envelope meets a fault that was put in on purpose.
+    /// Whether the injected bug affects this frame.
     fn spoils(&self, frame: &Frame, planted: Planted) -> bool {
         self.planted == Some(planted)
             && matches!(frame, Frame::Envelope(..))
@@ -96,15 +98,15 @@ pub(super) struct Link {
     pub(super) acceptor: End,
     there: Pipe,
     back: Pipe,
-    /// The dialler has given it up.
+    /// Closed by the dialler.
     is_dropped: Cell<bool>,
-    /// The acceptor has.
+    /// Closed by the acceptor.
     pub(super) is_ended: Cell<bool>,
     /// Envelopes of an incarnation that the acceptor's shard does not know yet.
     pub(super) held: RefCell<Vec<Bytes>>,
-    /// When the acceptor heard of the dialler last.
+    /// When the acceptor last received a frame.
     pub(super) heard_ms: Cell<u64>,
-    /// When the dialler heard of the acceptor last, and which pings it has answered.
+    /// When the dialler last received a frame.
     pub(super) alive_ms: Cell<u64>,
     pub(super) answered_ms: Cell<u64>,
     calls: RefCell<BTreeMap<u64, oneshot::Sender<Bytes>>>,
@@ -112,7 +114,6 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Nothing has been said on it.
     pub(super) fn new(network: &Network, dialler: End, acceptor: End) -> Rc<Self> {
         Rc::new(Self {
             network: Rc::downgrade(&network.0),
@@ -131,8 +132,8 @@ impl Link {
         })
     }
 
-    /// Makes a request; the sender gets the response, or is dropped with the connection. Without a group it is one of
-    /// the control plane.
+    /// Sends a Raft request, or a control request if `group` is `None`. `caller` receives the
+    /// response or is dropped with the connection.
     pub(super) fn ask(
         self: &Rc<Self>,
         group: Option<GroupId>,
@@ -224,7 +225,7 @@ impl Link {
         let Some(network) = self.network.upgrade() else { return };
         let (pipe, from, to) = self.direction(forth);
         if let Some(again_ns) = network.wires.stall_ns(from.node, to.node) {
-            // Everything behind it is late, too.
+            // Later frames are delayed too.
             let executor = Executor::current();
             let due_ns = executor.now_ns() + again_ns;
             pipe.last_ns.set(pipe.last_ns.get().max(due_ns));
@@ -239,7 +240,7 @@ impl Link {
         }
     }
 
-    /// A frame has come to the acceptor.
+    /// Handles a frame at the acceptor.
     fn at_acceptor(self: &Rc<Self>, frame: Frame) {
         let Some(shard) = self.acceptor.shard.upgrade().filter(|_| !self.is_ended.get()) else {
             return;
@@ -280,7 +281,7 @@ impl Link {
         }
     }
 
-    /// A frame has come to the dialler.
+    /// Handles a frame at the dialler.
     fn at_dialler(self: &Rc<Self>, frame: Frame) {
         let Some(shard) = self.dialler.shard.upgrade().filter(|_| !self.is_dropped.get()) else {
             return;
@@ -289,7 +290,7 @@ impl Link {
         match frame {
             Frame::Response { id, body } => {
                 let caller = self.calls.borrow_mut().remove(&id);
-                // Whoever asked may not care any more.
+                // The caller may have been dropped.
                 let _ = caller.map(|caller| caller.send(body));
             }
             Frame::Pong(sent_ms) => {
@@ -305,7 +306,7 @@ impl Link {
         }
     }
 
-    /// The end in the running process hears that the connection is reset.
+    /// Handles a connection reset in the current process.
     pub(super) fn broken(self: &Rc<Self>) {
         let process = Executor::current().process();
         if process == self.dialler.process {
@@ -317,7 +318,7 @@ impl Link {
         }
     }
 
-    /// The acceptor gives it up; the dialler hears of it.
+    /// Closes the acceptor's end and notifies the dialler.
     pub(super) fn end(self: &Rc<Self>) {
         if self.is_ended.replace(true) {
             return;
@@ -329,7 +330,7 @@ impl Link {
         self.tell_reset(&self.acceptor, &self.dialler);
     }
 
-    /// The dialler gives it up. What it had sent may still arrive; then the acceptor hears of it.
+    /// Closes the dialler's end. Frames in flight may still arrive before the acceptor is notified.
     pub(super) fn drop_it(self: &Rc<Self>) {
         if !self.is_dropped.replace(true) {
             self.calls.borrow_mut().clear();
@@ -337,7 +338,7 @@ impl Link {
         }
     }
 
-    /// FIN or RST, behind all that was sent; lost if the wire is cut when it comes.
+    /// Sends FIN or RST after all transmitted frames. It is lost if it arrives during a partition.
     fn tell_reset(self: &Rc<Self>, from: &End, to: &End) {
         let Some(network) = self.network.upgrade() else { return };
         let forth = to.process == self.acceptor.process;

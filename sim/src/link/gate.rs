@@ -1,4 +1,4 @@
-//! What a node says of itself at a hello, and whom it takes: by the same rules as the real one.
+//! The simulated link handshake, which uses the production admission rules.
 
 use std::{cell::RefCell, sync::Arc};
 
@@ -10,27 +10,28 @@ use jindou_cluster::control::{
 
 use crate::planted::Planted;
 
-/// See the module. A node view.
+/// A node's identity and admission state.
 pub struct Gate {
-    /// What the node knows of the cluster.
+    /// Cluster settings and metadata.
     pub common: Arc<Common>,
-    /// How far disks are.
+    /// Known disk positions.
     pub positions: Arc<Positions>,
     identity: RefCell<(u64, Option<Bytes>)>,
 }
 
 impl Gate {
-    /// Of a node that belongs to no cluster yet.
+    /// Creates the state of a node without a cluster ID.
     pub fn new(common: Arc<Common>, positions: Arc<Positions>) -> Self {
         Self { common, positions, identity: RefCell::default() }
     }
 
-    /// What hellos say from now on.
+    /// Sets the identity for future handshakes.
     pub fn identify(&self, cluster_id: u64, secret: Option<Bytes>) {
         self.identity.replace((cluster_id, secret));
     }
 
-    /// Whether two nodes may talk: as members, or for one question. Also whether they have the same secret.
+    /// Checks whether two nodes may connect, as peers or for one request. Returns whether they
+    /// share a secret.
     pub(super) fn greet(
         &self,
         other: &Self,

@@ -1,11 +1,10 @@
-//! The links between nodes: what `jindou_net::link` promises, over wires that a run can slow down,
-//! stall and cut, one way or both.
+//! Simulated links with the contract of `jindou_net::link`, over a network that can be slowed,
+//! stalled or partitioned in either direction.
 //!
-//! A link is one TCP connection: a wire that loses packets makes it late, never disorderly, and
-//! what was sent on a link that one end has given up may still come out at the other. Each shard
-//! dials each shard of every peer; the links of a shard to one node are up or down together.
-//! With a [`Capacity`], frames wait for the wire by traffic class, and a full buffer resets the links.
-//! What the real ones promise is tested in `net/tests/links/`.
+//! A link models one TCP connection: packet loss delays frames but never reorders them, and frames
+//! may still arrive after the sender has closed. Each shard dials each shard of every peer, and its
+//! links to one node are up or down together. With a [`Capacity`], frames queue by traffic class
+//! and a full buffer resets the links. The contract tests are in `net/tests/links/`.
 
 mod bundle;
 mod connection;
@@ -35,22 +34,22 @@ use crate::{
     wires::Wires,
 };
 
-/// Takes the response to a frame of a group.
+/// Sends the response to a request.
 pub type Responder = Box<dyn FnOnce(Bytes)>;
 
-/// What comes in on the links of a shard (`jindou_net::link::LinkInbound`).
+/// Callbacks for a shard's link events (`jindou_net::link::LinkInbound`).
 pub trait Inbound {
     /// A frame for a group's replica.
     fn raft(&self, from: NodeId, group: GroupId, frame: Bytes, respond: Responder);
-    /// A question of the control plane; `is_proven`: whoever asks knows the cluster's secret.
+    /// A control plane request. `is_proven` means that the sender knows the cluster secret.
     fn control(&self, from: NodeId, is_proven: bool, body: Bytes, respond: Responder);
     /// An envelope, as bytes.
     fn envelope(&self, from: NodeId, body: Bytes);
-    /// The links to a node came up or went down, or it counts as dead.
+    /// A peer came up, went down or was declared dead.
     fn peer(&self, node: NodeId, state: PeerState);
-    /// A ping of a node came.
+    /// A ping arrived.
     fn heard(&self, from: NodeId, mono_ms: u64);
-    /// Every shard of the node has answered pings sent at `sent_mono_ms` or later.
+    /// Every shard of `node` has acknowledged a ping sent at or after `sent_mono_ms`.
     fn answered(&self, node: NodeId, sent_mono_ms: u64);
 }
 
@@ -84,7 +83,7 @@ fn now_ms() -> u64 {
 }
 
 impl Network {
-    /// Nobody is there yet.
+    /// Creates a network without hosts.
     pub fn new(
         wires: Rc<Wires>,
         capacity: Option<Capacity>,
@@ -101,7 +100,7 @@ impl Network {
         self.0.resets.get()
     }
 
-    /// The running process can be dialled from now on, at this address.
+    /// Makes the current process reachable at this address.
     pub fn open(&self, address: &str, (node, incarnation): (NodeId, u64), links: &[Links]) {
         let process = Executor::current().process();
         let shards = links.iter().map(|links| Rc::downgrade(&links.0)).collect();
@@ -109,8 +108,8 @@ impl Network {
         self.0.hosts.borrow_mut().insert(address.to_owned(), host);
     }
 
-    /// The process of a node has gone, or is about to. `told`: its host resets the connections;
-    /// else nobody hears of it.
+    /// Removes a node's process. With `sends_reset` its connections are reset; otherwise peers are
+    /// not notified.
     pub fn close(&self, node: NodeId, told: bool) {
         let host = {
             let mut hosts = self.0.hosts.borrow_mut();

@@ -56,7 +56,7 @@ pub(super) struct Output {
     calls: VecDeque<Frame>,
     envelopes: VecDeque<Frame>,
     envelopes_size: usize,
-    /// How many envelopes must leave before the next call.
+    /// Envelopes that must be sent before the next request.
     fenced: usize,
 }
 

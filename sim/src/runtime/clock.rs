@@ -1,15 +1,14 @@
-//! The clock of a process: it may go faster or slower than time, and its wall clock may jump.
+//! A process's monotonic clock, with offset and drift.
 
-/// Shows `offset` at the true time 0 and gains `drift` nanoseconds a millisecond.
+/// Reads `offset_ns` at simulation time 0 and gains `drift_ppm` nanoseconds per millisecond.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
-    /// What it shows at the begin, in nanoseconds.
     pub offset_ns: u64,
-    /// Parts per million; negative: it is slow.
+    /// Parts per million; negative for a slow clock.
     pub drift_ppm: i32,
 }
 
-/// A million of them make a clock's rate.
+/// The rate of a clock without drift.
 const MILLION: u64 = 1_000_000;
 
 impl Clock {
@@ -17,19 +16,19 @@ impl Clock {
         MILLION.strict_add_signed(self.drift_ppm.into())
     }
 
-    /// What it shows at a true time.
+    /// Converts simulation time to local time.
     pub(super) fn show(self, now_ns: u64) -> u64 {
         self.offset_ns + scale(now_ns, self.rate(), 0, MILLION)
     }
 
-    /// The first true time at which it shows `local_ns` or more.
+    /// The earliest simulation time at which the clock reads at least `local_ns`.
     pub(super) fn when(self, local_ns: u64) -> u64 {
         let rate = self.rate();
         scale(local_ns.saturating_sub(self.offset_ns), MILLION, rate - 1, rate)
     }
 }
 
-/// `(a * b + c) / d`: asked so often that it matters whether 64 bits hold it.
+/// `(a * b + c) / d`, with a 64-bit fast path because it is hot.
 fn scale(a: u64, b: u64, c: u64, d: u64) -> u64 {
     let sum = a.checked_mul(b).and_then(|product| product.checked_add(c));
     sum.map_or_else(

@@ -1,15 +1,15 @@
-//! The one source of chance.
+//! The simulator's only source of randomness.
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
-/// Dice that fall the same way for the same seed and name.
+/// A deterministic RNG stream, identified by a seed and a name.
 #[derive(Clone, Debug)]
 pub struct Dice(ChaCha8Rng);
 
 impl Dice {
-    /// Dice of their own for one part of a run, so that leaving out another part changes nothing
-    /// here.
+    /// Creates an independent stream for one component, so that removing another does not affect
+    /// it.
     pub fn of(seed: u64, name: &str) -> Self {
         let mut key = [0; 32];
         for (place, byte) in name.bytes().enumerate() {
@@ -35,17 +35,17 @@ impl Dice {
         low + self.next() % (high - low + 1)
     }
 
-    /// Whether something of a chance of so many per cent happens.
+    /// Returns true with the given probability.
     pub fn chance(&mut self, percent: u64) -> bool {
         self.next() % 100 < percent
     }
 
-    /// One of several.
+    /// Picks a random element.
     pub fn pick<'a, T>(&mut self, all: &'a [T]) -> &'a T {
         &all[self.below(all.len())]
     }
 
-    /// 32 bytes, for whoever has dice of its own.
+    /// Generates a seed for another RNG.
     pub fn seed(&mut self) -> [u8; 32] {
         let mut seed = [0; 32];
         self.0.fill_bytes(&mut seed);

@@ -1,7 +1,7 @@
-//! Tasks, timers and processes of one thread, under virtual time.
+//! A single-threaded executor for tasks, timers and processes, under virtual time.
 //!
-//! Nothing here waits: when no task is ready, the clock jumps to the next timer. Which of the
-//! ready tasks runs next is the dice's choice, so that one seed gives one order of events.
+//! It never blocks: when no task is ready, the clock jumps to the next timer. The RNG picks the
+//! next ready task, so the seed determines the order of events.
 
 use std::{
     cell::{Cell, RefCell},
@@ -21,11 +21,11 @@ use jindou_cluster::simulate;
 
 use super::{Thread, clock::Clock, dice::Dice};
 
-/// A simulated process; [`WORLD`] is none: the network, the disks and everybody outside.
+/// A simulated process, or [`WORLD`] for the network, disks and clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProcessId(u32);
 
-/// What is part of no process. It is never killed and its clock is true.
+/// Owns everything outside the nodes. It is never killed and its clock is exact.
 pub const WORLD: ProcessId = ProcessId(0);
 
 /// Polls without time passing after which the simulation counts as stuck.
@@ -47,7 +47,7 @@ struct Task {
     bell: Arc<Bell>,
 }
 
-/// Rings when a task is woken; also from other threads, though there are none.
+/// A task's waker. `Wake` requires thread safety, although there is only one thread.
 struct Bell {
     task: TaskId,
     is_rung: AtomicBool,
@@ -66,7 +66,7 @@ impl Wake for Bell {
     }
 }
 
-/// Names a timer: when it is due, and which of those.
+/// A timer's deadline and a tie-breaking sequence number.
 pub(super) type TimerId = (u64, u64);
 
 enum Timer {
@@ -74,7 +74,7 @@ enum Timer {
     Run(ProcessId, Box<dyn FnOnce()>),
 }
 
-/// What a process has to do once it is not paused any more.
+/// Work deferred until a paused process resumes.
 enum Parked {
     Task(TaskId),
     Run(Box<dyn FnOnce()>),
@@ -105,7 +105,7 @@ struct Inner {
     processes: RefCell<Vec<Process>>,
     current: Cell<ProcessId>,
     dice: RefCell<Dice>,
-    /// Among how many of the ready tasks the next is drawn; 1: the one that has waited longest.
+    /// The number of ready tasks among which the next is picked; 1 means FIFO.
     spread: Cell<usize>,
     polls: Cell<u64>,
 }
@@ -119,7 +119,7 @@ thread_local! {
 pub struct Executor(Rc<Inner>);
 
 impl Executor {
-    /// Nothing runs yet; the time is 0.
+    /// Creates an empty executor at time 0.
     pub fn new(dice: Dice) -> Self {
         let world = Process { state: State::Running, clock: Clock::default(), parked: Vec::new() };
         Self(Rc::new(Inner {
@@ -139,50 +139,51 @@ impl Executor {
         }))
     }
 
-    /// The one that runs on this thread.
+    /// The executor running on this thread.
     ///
     /// # Panics
-    /// Outside of [`Executor::block_on`].
+    /// Outside [`Executor::block_on`].
     #[track_caller]
     pub fn current() -> Self {
         Self::try_current().expect("only within a simulation")
     }
 
-    /// The same, or `None`.
+    /// Like [`Self::current`], but returns `None` outside a simulation.
     pub fn try_current() -> Option<Self> {
         CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
     }
 
-    /// Draws the next task among so many of the ready ones.
+    /// Picks the next task randomly among the first `count` ready ones.
     pub fn set_spread(&self, count: usize) {
         self.0.spread.set(count.max(1));
     }
 
-    /// Nanoseconds since the begin, by the true clock.
+    /// Simulation time in nanoseconds.
     pub fn now_ns(&self) -> u64 {
         self.0.now_ns.get()
     }
 
-    /// What the clock of the running process shows, in nanoseconds.
+    /// The current process's local time.
     pub(super) fn local_ns(&self) -> u64 {
         let processes = self.0.processes.borrow();
         processes[self.0.current.get().place()].clock.show(self.now_ns())
     }
 
-    /// When the clock of the running process will show this time.
+    /// Converts the current process's local time to simulation time.
     pub(super) fn global_ns(&self, local_ns: u64) -> u64 {
         let processes = self.0.processes.borrow();
         processes[self.0.current.get().place()].clock.when(local_ns)
     }
 
-    /// Dice of openraft's.
+    /// Generates a random number for openraft.
     pub(super) fn draw(&self) -> u64 {
         self.0.dice.borrow_mut().next()
     }
 
     // ---- processes ----
 
-    /// A new process, whose tasks are those that [`Executor::enter`] spawns, and theirs.
+    /// Creates a process. It owns the tasks spawned within [`Executor::enter`] and their
+    /// descendants.
     pub fn start(&self, clock: Clock) -> ProcessId {
         let mut processes = self.0.processes.borrow_mut();
         processes.push(Process { state: State::Running, clock, parked: Vec::new() });
@@ -197,12 +198,12 @@ impl Executor {
         done
     }
 
-    /// Which process runs.
+    /// The current process.
     pub fn process(&self) -> ProcessId {
         self.0.current.get()
     }
 
-    /// Ends a process from outside: whatever its tasks were doing, they do no more.
+    /// Kills another process and drops its tasks.
     pub fn kill(&self, process: ProcessId) {
         assert!(process != WORLD && self.process() != process, "nobody ends itself");
         let parked = {
@@ -215,7 +216,7 @@ impl Executor {
             let tasks = self.0.tasks.borrow();
             (0..tasks.len()).filter(|place| is_of(&tasks[*place])).collect()
         };
-        // What they own may wake, spawn or cancel when it goes.
+        // Destructors may wake tasks, spawn them or cancel timers.
         self.enter(process, || {
             drop(parked);
             for place in places {
@@ -226,12 +227,12 @@ impl Executor {
         });
     }
 
-    /// A process stands still; its clock goes on.
+    /// Suspends a process. Its clock keeps running.
     pub fn pause(&self, process: ProcessId) {
         self.change(process, State::Running, State::Paused);
     }
 
-    /// A process goes on with all that it missed.
+    /// Resumes a process and runs its deferred work.
     pub fn resume(&self, process: ProcessId) {
         if !self.change(process, State::Paused, State::Running) {
             return;
@@ -256,7 +257,7 @@ impl Executor {
 
     // ---- tasks and timers ----
 
-    /// A task of the running process.
+    /// Spawns a task in the current process.
     pub fn spawn(&self, work: impl Future<Output = ()> + 'static) {
         let owner = self.process();
         if self.0.processes.borrow()[owner.place()].state == State::Dead {
@@ -279,7 +280,7 @@ impl Executor {
         tasks[place] = Some(Task { life, owner, work: Some((work, waker)), bell });
     }
 
-    /// Runs `work` as part of `process` after a time of the true clock, if it lives by then.
+    /// Runs `work` in `process` after a simulation-time delay, unless it has been killed.
     pub fn after(&self, process: ProcessId, delay_ns: u64, work: impl FnOnce() + 'static) {
         self.set_timer(self.now_ns() + delay_ns, Timer::Run(process, Box::new(work)));
     }
@@ -302,16 +303,16 @@ impl Executor {
 
     // ---- the loop ----
 
-    /// Runs everything until `work` is done.
+    /// Runs the simulation until `work` completes.
     ///
     /// # Panics
-    /// When nothing is left that could wake it, or when it goes round without time passing.
+    /// On a deadlock, or on a livelock in which time does not advance.
     pub fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
         simulate(&Thread);
         let before = CURRENT.with(|current| current.borrow_mut().replace(self.clone()));
         let _restore = Restore(before);
         let mut work = pin!(work);
-        // No task has this place.
+        // A sentinel index.
         let task = TaskId { place: usize::MAX, life: 0 };
         let bell =
             Arc::new(Bell { task, is_rung: AtomicBool::new(true), woken: self.0.woken.clone() });
@@ -330,7 +331,7 @@ impl Executor {
         }
     }
 
-    /// Gives one ready task a turn. False: there is none.
+    /// Polls one ready task. Returns false if there is none.
     fn poll_one(&self) -> bool {
         let inner = &self.0;
         let next = {
@@ -389,7 +390,7 @@ impl Executor {
         true
     }
 
-    /// Lets time pass until the next timer. False: there is none.
+    /// Advances time to the next timer. Returns false if there is none.
     fn advance(&self) -> bool {
         let Some(((at_ns, _), timer)) = self.0.timers.borrow_mut().pop_first() else {
             return false;
@@ -422,7 +423,7 @@ impl ProcessId {
     }
 }
 
-/// Gives the thread back to the simulation before, if any.
+/// Restores the thread's previous executor on drop.
 struct Restore(Option<Executor>);
 
 impl Drop for Restore {

@@ -23,12 +23,12 @@ pub use self::{
     notify::Notify,
 };
 
-/// What the clock of the running process shows, in nanoseconds.
+/// The current process's monotonic time, in nanoseconds.
 pub fn now_ns() -> u64 {
     Executor::current().local_ns()
 }
 
-/// Waits until the clock of the process shows a time.
+/// Waits until a deadline on the process's clock.
 #[derive(Debug)]
 pub struct Sleep {
     deadline_ns: u64,
@@ -65,7 +65,7 @@ impl Drop for Sleep {
     }
 }
 
-/// The time was over first.
+/// The error of an expired timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Elapsed;
 
@@ -75,7 +75,7 @@ impl fmt::Display for Elapsed {
     }
 }
 
-/// A future with a bound on its time.
+/// A future with a timeout.
 pub struct Timeout<F> {
     work: Pin<Box<F>>,
     sleep: Sleep,
@@ -92,18 +92,18 @@ impl<F: Future> Future for Timeout<F> {
     }
 }
 
-/// Lets so much time pass on the clock of the running process.
+/// Sleeps on the current process's clock.
 pub fn sleep(duration: Duration) -> Sleep {
     let duration_ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     Sleep { deadline_ns: now_ns().saturating_add(duration_ns), timer: None }
 }
 
-/// Gives `work` so much time.
+/// Runs `work` with a timeout.
 pub async fn timeout<F: Future>(duration: Duration, work: F) -> Result<F::Output, Elapsed> {
     Timeout { work: Box::pin(work), sleep: sleep(duration) }.await
 }
 
-/// Lets the other tasks that are ready have a turn.
+/// Yields to other ready tasks.
 pub async fn yield_now() {
     let mut has_yielded = false;
     std::future::poll_fn(|context| {
@@ -116,12 +116,12 @@ pub async fn yield_now() {
     .await;
 }
 
-/// A task of the running process.
+/// Spawns a task in the current process.
 pub fn spawn(work: impl Future<Output = ()> + 'static) {
     Executor::current().spawn(work);
 }
 
-/// The simulation of this thread, as the groups of a node see it.
+/// Exposes this thread's simulation to the Raft layer.
 pub(super) struct Thread;
 
 impl Simulation for Thread {

@@ -1,4 +1,4 @@
-//! Wakes one waiting task; a notification that nobody waits for is kept.
+//! A single-waiter notification. One sent before the wait is retained.
 
 use std::{
     future::poll_fn,
@@ -9,7 +9,7 @@ use std::{
     task::{Poll, Waker},
 };
 
-/// See the module. May be shared with whoever wants a `Send` callback.
+/// Thread-safe, so that `Send` callbacks can use it.
 #[derive(Debug, Default)]
 pub struct Notify {
     is_set: AtomicBool,
@@ -17,7 +17,7 @@ pub struct Notify {
 }
 
 impl Notify {
-    /// Wakes whoever waits, or the next one to wait.
+    /// Wakes the current or next waiter.
     pub fn notify(&self) {
         self.is_set.store(true, Ordering::Relaxed);
         let waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take();

@@ -1,4 +1,4 @@
-//! What a business back end asks of the HTTP API of a node.
+//! HTTP API requests of the simulated backend.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::{HeaderMap, Method};
@@ -13,17 +13,17 @@ use crate::{
     runtime::{sleep, timeout},
 };
 
-/// Messages asked for per page of history.
+/// Messages per history page.
 const PAGE: usize = 1_000;
 
 impl World {
-    /// A POST to some shard of a node; `None`: there was no answer, or not 200.
+    /// Sends a POST to a random shard of a node. Returns `None` unless the status is 200.
     pub(super) async fn post(&self, node: NodeId, path: &str, body: &Value) -> Option<Value> {
         let (status, answer) = self.ask(node, path, body).await?;
         (status == 200).then_some(answer)
     }
 
-    /// The same, with the status; `None`: there was no answer.
+    /// Like `post`, but returns any status. `None` means no response.
     pub(super) async fn ask(&self, node: NodeId, path: &str, body: &Value) -> Option<(u16, Value)> {
         let (start, process) = (self.now(), self.cluster.process(node)?);
         let api = self.dice.borrow_mut().pick(&process.apis).clone();
@@ -59,7 +59,7 @@ impl World {
         })
     }
 
-    /// All of a channel as `reader` sees it, from seq `start`.
+    /// Reads a channel as `reader`, from seq `start` to the end.
     pub(super) async fn history(
         &self,
         node: NodeId,
@@ -71,7 +71,7 @@ impl World {
         Some(messages.iter().map(Stored::read).collect())
     }
 
-    /// A stream as it stands in its channel.
+    /// Reads a stream from its channel's history.
     pub(super) async fn stream(
         &self,
         node: NodeId,

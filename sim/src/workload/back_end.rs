@@ -1,5 +1,5 @@
-//! What a business asks over HTTP, of any node: history, conversations, who is online; and what it
-//! changes: members, read positions.
+//! The simulated backend. It reads history, conversations and presence, and updates members and
+//! read positions, through any node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use crate::{
     history::{Conversation, Counts, Listing, Membership, Place, Position, Presence, Read, Stored},
 };
 
-/// The name of this reader.
+/// The backend's reader name in the history.
 pub(super) const READER: &str = "back end";
 
 pub(super) struct BackEnd {
@@ -25,10 +25,10 @@ pub(super) struct BackEnd {
     pub(super) route: Route,
 }
 
-/// A call of the API, answered or not.
+/// One API request attempt.
 pub(super) struct ApiCall {
     pub(super) sent: u64,
-    /// When, and how.
+    /// The response time and body.
     pub(super) answer: Option<(u64, Value)>,
 }
 
@@ -37,7 +37,7 @@ impl BackEnd {
         Self { world: world.clone(), route: Route::new(world, 0) }
     }
 
-    /// What it does all the time.
+    /// The backend's background tasks.
     pub(super) fn all(world: &Rc<World>) -> Vec<Pin<Box<dyn Future<Output = ()>>>> {
         let (history, talks) = (Self::new(world), Self::new(world));
         let (members, presence) = (Self::new(world), Self::new(world));
@@ -49,8 +49,8 @@ impl BackEnd {
         ]
     }
 
-    /// Asks until it is done. When it was asked each time, and answered: a call that failed may
-    /// still be carried out.
+    /// Retries a request until it succeeds. Returns every attempt, because a failed one may still
+    /// be applied.
     pub(super) async fn insist(&mut self, path: &str, body: &Value, phase: Phase) -> Vec<ApiCall> {
         let mut asked = Vec::new();
         while self.world.phase() <= phase {
@@ -77,14 +77,14 @@ impl BackEnd {
         }
     }
 
-    /// Gives a user's device its token.
+    /// Registers a device token.
     pub(super) async fn register(&mut self, uid: &str, flag: u8, level: u8) {
         let token = self.world.token(uid);
         let body = json!({"uid": uid, "token": token, "device_flag": flag, "device_level": level});
         self.insist("/user/token", &body, Phase::Running).await;
     }
 
-    /// Everybody's first device is the main one.
+    /// Registers all devices. Each user's first device is the master.
     async fn register_all(&mut self) {
         let world = self.world.clone();
         for reader in &world.plan.readers {
@@ -111,7 +111,7 @@ impl BackEnd {
                 self.record_change(&group.id, uid, true, &asked);
             }
         }
-        // The two of a chat belong to it for ever.
+        // Both users of a person channel are permanent members.
         for (writer, reader) in &world.plan.persons {
             for uid in [writer, reader] {
                 let (channel, uid) = (Channel::person(reader).name(writer), uid.clone());
@@ -121,7 +121,7 @@ impl BackEnd {
         }
     }
 
-    /// Every channel, with one of those that may read it.
+    /// Every channel, with a user allowed to read it.
     pub(super) fn channels(&self) -> Vec<(String, Channel)> {
         let plan = &self.world.plan;
         let groups = plan.groups.iter().map(|(group, all)| (all[0].clone(), group.clone()));
@@ -133,7 +133,7 @@ impl BackEnd {
         *self.route.dice.pick(&self.world.cluster.nodes())
     }
 
-    /// Reads the end of one channel after the other, now and then all of it.
+    /// Reads the tail of random channels, and occasionally a whole channel.
     async fn read_history(mut self) {
         let mut known = BTreeMap::<String, u32>::new();
         let channels = self.channels();
@@ -150,7 +150,7 @@ impl BackEnd {
         }
     }
 
-    /// Reads a channel at one node; its last seq.
+    /// Reads a channel on one node and returns its last seq.
     pub(super) async fn read(
         &self,
         node: NodeId,
@@ -168,7 +168,7 @@ impl BackEnd {
         Some(last)
     }
 
-    /// Looks at a reader's conversations, or says that it has read one, or deletes it.
+    /// Lists a reader's conversations, marks one read or deletes one.
     async fn read_conversations(mut self) {
         let world = self.world.clone();
         while world.phase() == Phase::Running {
@@ -202,7 +202,7 @@ impl BackEnd {
         }
     }
 
-    /// A message that the user has got, and may not have read beyond.
+    /// Picks a received seq as the read position.
     fn seen(&mut self, uid: &str, channel: &str) -> Option<u32> {
         if !self.world.does(Habit::Marks) || self.route.dice.chance(30) {
             return None;
@@ -212,7 +212,7 @@ impl BackEnd {
         u32::try_from(self.route.dice.between(1, last.max(1).into())).ok()
     }
 
-    /// The newest conversations of a user by one node, or all.
+    /// Lists a user's conversations on one node: the first page, or all.
     pub(super) async fn listing(
         &self,
         node: NodeId,
@@ -272,7 +272,7 @@ impl BackEnd {
         groups.map(|(group, _)| group.id.clone()).chain(persons).collect()
     }
 
-    /// Takes readers out of groups, and puts them back.
+    /// Removes readers from groups and adds them back.
     async fn move_members(mut self) {
         let world = self.world.clone();
         while world.phase() == Phase::Running && !world.plan.churn.is_empty() {
@@ -286,7 +286,7 @@ impl BackEnd {
     }
 
     pub(super) async fn change(&mut self, group: &Channel, uid: &str, added: bool) {
-        // By the rules of earlier releases who is replaced keeps the conversation.
+        // In older releases, a member removed by a reset keeps the conversation.
         let is_replaced = !added && self.world.cluster.is_newest && self.route.dice.chance(50);
         let is_add = added || is_replaced;
         let path = if is_add { "/channel/subscriber_add" } else { "/channel/subscriber_remove" };
@@ -313,7 +313,7 @@ impl BackEnd {
         }
     }
 
-    /// Who is online, by one node; those who are.
+    /// Returns the users that one node reports online.
     pub(super) async fn presence(&self, node: NodeId) -> Option<BTreeSet<String>> {
         let plan = &self.world.plan;
         let readers = plan.readers.iter().map(|reader| reader.uid.clone());

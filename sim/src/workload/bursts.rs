@@ -48,7 +48,7 @@ impl Bursts {
 }
 
 impl World {
-    /// Has each burst writer send `count` messages at once. Returns when they start.
+    /// Schedules a burst of `count` messages per burst writer. Returns when it starts.
     pub async fn burst(&self, count: usize) {
         self.bursts.start.set(self.now() + nanos(IDLE_WAIT));
         self.bursts.quota.update(|quota| quota + count);

@@ -1,4 +1,4 @@
-//! Contents about as large as a frame: what is taken reaches everybody, what is not is refused.
+//! Payloads near the frame limit. Each must be either rejected or delivered to all members.
 
 use std::{rc::Rc, time::Duration};
 
@@ -14,9 +14,9 @@ use crate::{
     history::{Attempt, Outcome, RATE_LIMITED, TRY_AGAIN},
 };
 
-/// Who sends them.
+/// The sender's uid.
 pub(super) const LARGE: &str = "large";
-/// No frame holds so much.
+/// Exceeds the frame limit.
 const TOO_LARGE: usize = (1 << 20) + 1;
 
 fn attempt(world: &World, client_msg_no: &str, size: usize) -> Attempt {
@@ -33,7 +33,7 @@ fn attempt(world: &World, client_msg_no: &str, size: usize) -> Attempt {
     }
 }
 
-/// Sends what no frame may hold over a connection, until somebody says so.
+/// Sends an oversized payload over a connection until it is definitely rejected.
 pub(super) async fn by_session(world: Rc<World>) {
     let mut route = Route::new(&world, 0);
     while let Some(mut session) = route.session(LARGE, 0, Phase::Draining).await {
@@ -57,7 +57,7 @@ pub(super) async fn by_session(world: Rc<World>) {
     }
 }
 
-/// The reason that a SEND is answered with; `None`: the connection ends without.
+/// Returns the SENDACK's reason code, or `None` if the connection closes first.
 async fn answer(session: &mut Session, route: &Route) -> Option<u8> {
     loop {
         match session.next(route, AGAIN).await {
@@ -68,12 +68,12 @@ async fn answer(session: &mut Session, route: &Route) -> Option<u8> {
     }
 }
 
-/// Whether a refusal is for good. A node that can't say what became of a message answers 400, too.
+/// Whether the rejection is definite. An unknown outcome also returns 400.
 fn is_too_long(answer: &Value) -> bool {
     answer["msg"].as_str().is_some_and(|text| text.starts_with("payload is longer than"))
 }
 
-/// Sends over HTTP what may fit a frame, or not.
+/// Sends a payload near the limit over HTTP.
 pub(super) async fn by_http(world: Rc<World>) {
     let mut route = Route::new(&world, 0);
     let size = usize::try_from(route.dice.between(700_000, 1_000_000)).expect("a size");

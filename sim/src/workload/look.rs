@@ -1,4 +1,4 @@
-//! What every node says when nothing goes on any more, and what every reader got.
+//! Reads every node's final state after the workload has stopped.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -9,13 +9,13 @@ use super::{
 };
 use crate::{client::Channel, history::Limits};
 
-/// A settled cluster answers by then, or never.
+/// The time allowed for a settled cluster to respond.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// By then a back end has been told who did not come back.
+/// The time allowed for offline status webhooks to arrive.
 const TOLD_MAX: Duration = Duration::from_secs(60);
 
 impl BackEnd {
-    /// Asks every node.
+    /// Queries every node.
     pub(super) async fn look_at_the_end(&mut self) {
         let (world, nodes) = (self.world.clone(), self.world.cluster.nodes());
         let heal = nanos(Limits::default().heal);
@@ -27,7 +27,7 @@ impl BackEnd {
                 lasts.push((channel.name(&uid), last));
             }
         }
-        // Every reader gets all that there is, or has had the time for it.
+        // Wait until all readers have all messages, or the recovery time expires.
         let end = world.now() + heal;
         while world.now() < end && !(self.all_listen() && self.all_pushed(&lasts)) {
             world.pause(Phase::Over, AGAIN).await;
@@ -49,7 +49,7 @@ impl BackEnd {
             world.plan.readers.iter().map(|reader| reader.uid.clone()).collect();
         let due = last_fault.unwrap_or(0) + heal;
         for node in &nodes {
-            // Right at once, or asked once more when it must be.
+            // Retry until presence is correct, with one last query after the deadline.
             while self.presence(*node).await.is_none_or(|online| expected != online) {
                 if world.now() > due {
                     self.presence(*node).await;
@@ -65,7 +65,7 @@ impl BackEnd {
         }
     }
 
-    /// Streams as every node shows them.
+    /// Reads every stream on every node.
     async fn look_at_streams(&self) {
         let world = self.world.clone();
         let mut streams = std::mem::take(&mut world.history.borrow_mut().streams);
@@ -79,7 +79,7 @@ impl BackEnd {
         world.record(|h| h.streams = streams);
     }
 
-    /// Asks until it is answered.
+    /// Retries until the probe succeeds.
     async fn until<T>(&self, probe: impl AsyncFn() -> Option<T>) -> T {
         let end = self.world.now() + nanos(PATIENCE);
         loop {
@@ -91,7 +91,7 @@ impl BackEnd {
         }
     }
 
-    /// Whether no device is away: what waits for it counts as pushed only when it looks.
+    /// Whether all devices are receiving. A push is recorded only when the device consumes it.
     fn all_listen(&self) -> bool {
         let devices = self.world.plan.readers.iter().map(|reader| reader.devices.len());
         self.world.listening.get() == devices.sum::<usize>()
@@ -100,7 +100,7 @@ impl BackEnd {
     fn all_pushed(&self, lasts: &[(String, u32)]) -> bool {
         let (pushed, plan) = (self.world.pushed.borrow(), &self.world.plan);
         plan.readers.iter().all(|reader| {
-            // Who was away at the end of a channel need not have been pushed it.
+            // A member removed at the time may have missed the last messages.
             let stays = |of: &&Channel| !plan.has_churn(of);
             let mine = reader.channels.iter().filter(stays);
             let mine: BTreeSet<_> = mine.map(|of| of.name(&reader.uid)).collect();

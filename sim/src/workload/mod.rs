@@ -1,7 +1,6 @@
-//! Clients of a cluster, and what they did and saw: writers that send on a schedule and again what
-//! was not acknowledged, readers that listen and catch up, a back end that reads, changes members
-//! and asks who is online. All of them go to the next node when one fails them. Some runs have a [`Habit`]
-//! or several beside.
+//! Simulated clients and their history. Writers send on a schedule and retry, readers receive and
+//! sync, and a backend reads history, changes members and queries presence. All fail over to
+//! another node on error. Some runs add [`WorkloadFeature`]s.
 
 mod api;
 mod back_end;
@@ -35,38 +34,36 @@ use crate::{
     runtime::{Dice, Executor, sleep},
 };
 
-/// A connection that said nothing for so long, though it was pinged, is given up.
+/// A connection that does not respond to pings for this long is closed.
 const DEAD: Duration = Duration::from_secs(3);
 /// How often a client pings.
 const PING: Duration = Duration::from_secs(1);
-/// When a request without an answer is given up: past the time in which every answer is due. Some ask two slots, one
-/// after the other, and each has 5 s.
+/// Exceeds the server's longest response time. Some requests query two Raft groups in sequence,
+/// with 5 s for each.
 const GIVE_UP: Duration = Duration::from_secs(11);
-/// Before something that failed is tried again.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// What the clients are about.
+/// The workload's phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// Everybody works.
+    /// All clients are active.
     Running,
-    /// Nothing new is sent; what was sent is sent again until it is acknowledged.
+    /// No new messages; pending ones are retried until acknowledged.
     Draining,
-    /// Readers listen, nothing else goes on.
+    /// Only readers are active.
     Settling,
-    /// All is over.
+    /// All clients stop.
     Over,
 }
 
 /// The clients, and their history.
 pub struct World {
-    /// Where they go.
     pub cluster: Rc<Cluster>,
     plan: Plan,
     bursts: Bursts,
     phase: Cell<Phase>,
     connections: Cell<u64>,
-    /// Devices of readers that hear what comes: neither away nor still reading what they have missed.
+    /// Reader devices that are online and have finished syncing.
     listening: Cell<usize>,
     history: RefCell<History>,
     /// Last seq pushed to a user in a channel.
@@ -77,7 +74,7 @@ pub struct World {
 type Task = std::pin::Pin<Box<dyn Future<Output = ()>>>;
 
 impl World {
-    /// Makes the channels, in a cluster that serves.
+    /// Creates the channels in a ready cluster.
     pub async fn new(cluster: Rc<Cluster>, plan: Plan, dice: Dice) -> Rc<Self> {
         let world = Rc::new(Self {
             cluster,
@@ -122,7 +119,7 @@ impl World {
         clients
     }
 
-    /// Nanoseconds since the begin.
+    /// Simulation time in nanoseconds.
     pub fn now(&self) -> u64 {
         Executor::current().now_ns()
     }
@@ -131,7 +128,7 @@ impl World {
         self.cluster.habits.contains(&habit)
     }
 
-    /// What a user's devices log in with.
+    /// The login token of a user's devices.
     fn token(&self, uid: &str) -> String {
         if self.does(Habit::Webhooks) { format!("token of {uid}") } else { String::new() }
     }
@@ -155,7 +152,7 @@ impl World {
         self.connections.get()
     }
 
-    /// Dice for one client.
+    /// Creates an RNG for one client.
     fn dice(&self) -> Dice {
         Dice::of(self.dice.borrow_mut().next(), "client")
     }
@@ -165,7 +162,7 @@ impl World {
         add(&mut self.history.borrow_mut());
     }
 
-    /// A fault begins; its place.
+    /// Records the start of a fault and returns its index.
     pub fn fault(&self, kind: Kind, nodes: &[NodeId], quorum: bool) -> usize {
         self.cluster.story.tell(|| format!("{kind:?} of {:?}", numbers(nodes)));
         let fault = Fault { kind, nodes: numbers(nodes), start: self.now(), end: u64::MAX, quorum };
@@ -173,7 +170,7 @@ impl World {
         self.history.borrow().faults.len() - 1
     }
 
-    /// The fault at this place is over.
+    /// Records the end of the fault at this index.
     pub fn healed(&self, place: usize) {
         let now = self.now();
         let fault = &mut self.history.borrow_mut().faults[place];
@@ -200,8 +197,8 @@ impl World {
         self.record(|h| h.silences.push(silence));
     }
 
-    /// Lets everything finish and asks every node how it ended; the whole history, and a violation if a queue
-    /// did not drain.
+    /// Drains the workload and reads every node's final state. Returns the history, and a violation
+    /// if a queue did not drain.
     pub async fn settle(self: &Rc<Self>, clients: Clients) -> (History, Option<Violation>) {
         self.phase.set(Phase::Draining);
         join_all(clients.changing).await;
@@ -226,12 +223,12 @@ fn numbers(nodes: &[NodeId]) -> Vec<u16> {
     nodes.iter().map(|node| number(*node)).collect()
 }
 
-/// Begins a client; the answer ends with it.
+/// Spawns a client and returns a future for its completion.
 fn start(work: impl Future<Output = ()> + 'static) -> Task {
     let (sender, receiver) = futures::channel::oneshot::channel();
     crate::runtime::spawn(async move {
         work.await;
-        // Nobody waits for it after a run was given up.
+        // The receiver is gone if the run was aborted.
         let _ = sender.send(());
     });
     Box::pin(async move {
@@ -239,14 +236,14 @@ fn start(work: impl Future<Output = ()> + 'static) -> Task {
     })
 }
 
-/// The clients that are at work.
+/// The running client tasks.
 pub struct Clients {
-    /// Those after whose end nothing changes any more.
+    /// Clients that modify state.
     changing: Vec<Task>,
     others: Vec<Task>,
 }
 
-/// How one client finds its way: which node it is at, and which comes next.
+/// Selects a client's node and fails over to others.
 struct Route {
     world: Rc<World>,
     dice: Dice,
@@ -258,13 +255,13 @@ impl Route {
         Self { world: world.clone(), dice: world.dice(), door: first }
     }
 
-    /// The node to go to: the same again, or another one after [`Route::leave`].
+    /// The selected node, which changes only on [`NodeSelector::fail_over`].
     fn door(&self) -> NodeId {
         let nodes = self.world.cluster.nodes();
         nodes[self.door % nodes.len()]
     }
 
-    /// Goes elsewhere next time.
+    /// Selects another node at random.
     fn leave(&mut self) {
         let count = self.world.cluster.nodes().len();
         self.door = (self.door + 1 + self.dice.below(count.max(2) - 1)) % count;

@@ -1,4 +1,4 @@
-//! Who chats with whom, drawn from dice.
+//! Generates the users and channels of a workload.
 
 use std::time::Duration;
 
@@ -13,30 +13,30 @@ const CROWD_SIZE: usize = 200;
 /// Long uids make a member list large on the links at little CPU cost.
 const CROWD_UID_SIZE: usize = 120;
 
-/// What clients also do in some runs.
+/// Optional client behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Habit {
-    /// Writers send other words under a client number that they have used.
+    /// Writers reuse a `client_msg_no` with a different payload.
     SameNumber,
-    /// Readers have read, or delete, what there is up to a message.
+    /// Readers mark read or delete up to a given message.
     Marks,
     /// Devices sleep, and wake up on the same connection.
     Sleep,
-    /// Clients speak binary frames, and some contents are too large for these.
+    /// Clients use the binary protocol, and some payloads exceed the frame limit.
     Large,
-    /// A back end streams words.
+    /// A backend streams deltas.
     Streams,
-    /// A back end is told who is online and who has missed what. Devices log in with tokens, some get lost
-    /// in tunnels, and visitors are logged out.
+    /// Status and offline webhooks are enabled. Devices log in with tokens, some lose connectivity,
+    /// and visitors are logged out.
     Webhooks,
-    /// A hook judges what sessions send: it lets pass, changes, or says nothing in time.
+    /// A hook moderates sends: it passes, modifies or times out.
     Hook,
     /// Writers send bursts into a group with many offline members, while members leave and rejoin.
     Bursts,
 }
 
 impl Habit {
-    /// Those that one run in four has. Bursts cost more and are rarer.
+    /// Features enabled in one run in four. Bursts cost more and are rarer.
     pub const COMMON: [Self; 7] = [
         Self::SameNumber,
         Self::Marks,
@@ -48,46 +48,42 @@ impl Habit {
     ];
 }
 
-/// Somebody who sends.
+/// A sending user.
 pub struct WriterPlan {
     pub uid: String,
     /// Over HTTP instead of a session.
     pub by_http: bool,
-    /// Sent to in turn.
+    /// Used round-robin.
     pub channels: Vec<Channel>,
 }
 
-/// Somebody who listens, on one device or two.
+/// A receiving user with one or two devices.
 pub struct ReaderPlan {
     pub uid: String,
     /// Device flags, one session each.
     pub devices: Vec<u8>,
-    /// Listened to.
     pub channels: Vec<Channel>,
 }
 
-/// The clients.
+/// The users and channels of a run.
 pub struct Plan {
-    /// Those who send.
     pub writers: Vec<WriterPlan>,
-    /// Those who listen.
     pub readers: Vec<ReaderPlan>,
     /// Groups, with their members.
     pub groups: Vec<(Channel, Vec<String>)>,
-    /// Writer and reader of each chat of two.
+    /// The writer and reader of each person channel.
     pub persons: Vec<(String, String)>,
-    /// Groups of which a reader leaves and comes back.
+    /// Group channels with a reader that leaves and rejoins.
     pub churn: Vec<(Channel, String)>,
     /// Members that never connect.
     pub never_online: Vec<String>,
-    /// Comes and goes, and belongs to nothing.
+    /// A user without channels that connects and disconnects.
     pub visitor: Option<String>,
-    /// Between two sends of one writer.
     pub pace: Duration,
 }
 
 impl Plan {
-    /// Small: many short runs find more than a long one.
+    /// Generates a small plan: many short runs find more bugs than one long run.
     pub fn new(dice: &mut Dice, client_count_max: usize) -> Self {
         let writers = (2 + dice.below(3)).min(client_count_max);
         let readers = (1 + dice.below(3)).min(client_count_max);
@@ -130,7 +126,7 @@ impl Plan {
         self.never_online.extend(uids);
     }
 
-    /// Adds the group and the writers of [`Habit::Bursts`]. All readers are members.
+    /// Adds the group and the writers of [`WorkloadFeature::Bursts`]. All readers are members.
     pub fn add_crowd(&mut self) {
         let group = Channel::group(CROWD);
         let mut members = BURST_WRITERS.map(str::to_owned).to_vec();

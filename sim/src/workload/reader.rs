@@ -1,4 +1,4 @@
-//! A reader: listens, and after every connection reads what it has missed, as an SDK does.
+//! A reader receives pushes and syncs missed messages after every reconnect, like an SDK.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +12,7 @@ use crate::{
     history::{Read, Session, Stored, Unacked},
 };
 
-/// What a reader has seen of a channel: all up to `whole`, and some above.
+/// The seqs a reader has seen: all up to `contiguous`, and those in `above`.
 #[derive(Default)]
 struct Known {
     whole: u32,
@@ -37,10 +37,10 @@ struct Reader {
     known: BTreeMap<String, Known>,
 }
 
-/// How long a device that was in a tunnel looks for another network.
+/// The delay before a device reconnects after losing connectivity.
 const SEARCH: Duration = Duration::from_secs(3);
 
-/// Listens on one device until all is over.
+/// Runs one device until the workload finishes.
 pub(super) async fn run(world: Rc<World>, at: usize, flag: u8) {
     let uid = world.plan.readers[at].uid.clone();
     let route = Route::new(&world, at + usize::from(flag));
@@ -72,7 +72,7 @@ pub(super) async fn run(world: Rc<World>, at: usize, flag: u8) {
 }
 
 impl Reader {
-    /// Whether the device lost its connection, and not the node.
+    /// Receives until the session ends. Returns whether the device caused the disconnect.
     async fn listen(&mut self, line: &mut session::Session, session: &Session) -> bool {
         let world = self.route.world.clone();
         let mut away = self.next_away();
@@ -101,12 +101,12 @@ impl Reader {
         self.route.world.does(Habit::Sleep)
     }
 
-    /// Whether it is a main device whose back end hears of what it misses.
+    /// Whether this is a master device with offline webhooks enabled.
     fn is_main(&self) -> bool {
         self.flag == 0 && self.route.world.does(Habit::Webhooks)
     }
 
-    /// When the device is next out of reach.
+    /// When the device next goes offline.
     fn next_away(&mut self) -> u64 {
         if !self.sleeps() && !self.is_main() {
             return u64::MAX;
@@ -114,8 +114,8 @@ impl Reader {
         self.route.world.now() + self.route.dice.between(1_000, 8_000) * 1_000_000
     }
 
-    /// A laptop sleeps, and goes on where it was; or a phone is in a tunnel, until its connection is lost
-    /// with everything that has come meanwhile.
+    /// Suspends the device. It either resumes on the same connection or loses it with all unread
+    /// input. Returns whether it was lost.
     async fn is_lost_after(&mut self, line: &mut session::Session, session: &Session) -> bool {
         let world = self.route.world.clone();
         let is_tunnel = self.is_main() && (!self.sleeps() || self.route.dice.chance(50));
@@ -135,7 +135,7 @@ impl Reader {
         is_tunnel
     }
 
-    /// Reads every channel from where it knows all of it, wherever that is answered.
+    /// Syncs every channel from its first gap, through any responsive node.
     async fn catch_up(&mut self) {
         let world = self.route.world.clone();
         for channel in &world.plan.readers[self.at].channels {

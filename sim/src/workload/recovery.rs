@@ -1,5 +1,5 @@
-//! Two properties under load. `recovery`: once any load stops, the cluster returns to normal by itself.
-//! `isolation`: load alone causes no link reset, no election and no failure of an unrelated send.
+//! Two properties under load. `recovery`: once load stops, the cluster returns to normal without
+//! intervention. `isolation`: load causes no link reset, election or failure of an unrelated send.
 
 use std::time::Duration;
 
@@ -97,7 +97,7 @@ impl World {
         }
     }
 
-    /// Why the cluster is not normal.
+    /// Describes any abnormal condition.
     async fn symptom(&self, baseline: &Baseline) -> Option<String> {
         let backlog = self.find_in_shards(backlog).await;
         let count = self.bursts.unfinished();
@@ -105,7 +105,7 @@ impl World {
         self.disruption(baseline).or(backlog).or_else(unfinished)
     }
 
-    /// What has affected users outside the burst group since the baseline.
+    /// Describes any impact on users outside the burst group since the baseline.
     fn disruption(&self, baseline: &Baseline) -> Option<String> {
         let Baseline { resets, terms, .. } = self.baseline();
         if resets > baseline.resets {

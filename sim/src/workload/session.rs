@@ -1,4 +1,4 @@
-//! A client's session with its pulse: whoever hears nothing for too long goes elsewhere.
+//! A client session with heartbeats. The client fails over when they time out.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ pub(super) struct Session {
     pub(super) node: NodeId,
     process: ProcessId,
     pinged: u64,
-    /// Since when the device is awake: before, it could hear nothing.
+    /// When the device last woke. Time spent asleep does not count towards the timeout.
     awake: u64,
 }
 
 impl Route {
-    /// A session at some node, as soon as one grants it; `None` when `phase` is over.
+    /// Logs in on the first node that accepts. Returns `None` once `phase` has ended.
     pub(super) async fn session(&mut self, uid: &str, flag: u8, phase: Phase) -> Option<Session> {
         while self.world.phase() <= phase {
             let node = self.door();
@@ -45,14 +45,13 @@ impl Route {
 }
 
 impl Session {
-    /// Whether the node's process is still the one that granted it.
+    /// Whether the process that accepted the session is still running.
     pub(super) fn is_there(&self, world: &World) -> bool {
         let process = world.cluster.process(self.node);
         process.is_some_and(|process| process.process == self.process)
     }
 
-    /// When it ended, if it is over: one that fell silent, or whose node is gone, may have been dead
-    /// since it was heard last.
+    /// The session's end time. After a timeout or a node failure this is the last receive time.
     pub(super) fn end(&self, world: &World) -> u64 {
         let is_over = self.is_silent(world) || self.client.is_over() || !self.is_there(world);
         if is_over { self.client.heard() } else { world.now() }
@@ -62,13 +61,13 @@ impl Session {
         world.now() >= self.client.heard().max(self.awake) + nanos(DEAD)
     }
 
-    /// The device sleeps: what comes waits for it, and it says nothing.
+    /// Suspends the device: input queues up and nothing is sent.
     pub(super) async fn sleep(&mut self, world: &World, time: Duration) {
         world.pause(Phase::Running, time).await;
         self.awake = world.now();
     }
 
-    /// What comes next within `wait`; `None`: nothing. A dead connection counts as closed.
+    /// Returns the next event within `wait`. A heartbeat timeout is reported as a close.
     pub(super) async fn next(&mut self, route: &Route, wait: Duration) -> Option<Event> {
         let now = route.world.now();
         if now >= self.pinged + nanos(PING) {

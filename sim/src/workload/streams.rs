@@ -1,5 +1,5 @@
-//! A back end that streams words: a message, and events that it sends one after the other, each until it is
-//! answered. How it numbers them is its own affair.
+//! A streaming backend. It sends a message and then its events in order, retrying each until
+//! acknowledged, with various event ID schemes.
 
 use std::{rc::Rc, time::Duration};
 
@@ -14,17 +14,17 @@ use crate::{
     history::{Append, Attempt, Outcome, Stream, Words},
 };
 
-/// Who sends the messages.
+/// The sender's uid.
 const BOT: &str = "bot";
 
-/// Ids of events.
+/// The event ID scheme.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ids {
-    /// Each has its own.
+    /// Unique IDs.
     Differ,
-    /// They begin anew every few words.
+    /// IDs repeat every few deltas.
     Restart,
-    /// All have that of the answer, and words are said twice.
+    /// All events share one ID, and each delta's text is sent twice.
     Same,
 }
 
@@ -45,7 +45,7 @@ struct Bot {
     client_msg_no: String,
 }
 
-/// Streams until nothing new is sent.
+/// Streams until the running phase ends.
 pub(super) async fn run(world: Rc<World>) {
     let (mut back_end, mut count) = (BackEnd::new(&world), 0);
     while world.phase() == Phase::Running {
@@ -63,7 +63,7 @@ pub(super) async fn run(world: Rc<World>) {
 }
 
 impl Bot {
-    /// Sends the message; whether it is there.
+    /// Sends the stream's message. Returns whether it was acknowledged.
     async fn send(&mut self) -> bool {
         let number = &self.client_msg_no;
         let mut body = World::message(BOT, &self.group, number, number.as_bytes());

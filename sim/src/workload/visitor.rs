@@ -1,4 +1,4 @@
-//! A visitor: connects to some node, stays a while, leaves or is logged out, and stays away.
+//! A visitor connects briefly, disconnects or is logged out, and then stays offline for a while.
 
 use std::{rc::Rc, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
 /// No app of v2.2.5 has this device flag.
 const FLAG: u8 = 7;
 
-/// Comes and goes.
+/// Connects and disconnects repeatedly.
 pub(super) async fn run(world: Rc<World>) {
     let uid = world.plan.visitor.clone().expect("a visitor");
     let mut route = Route::new(&world, 0);
@@ -41,7 +41,7 @@ pub(super) async fn run(world: Rc<World>) {
         let session = Session { uid: uid.clone(), connection, node, open, closed };
         world.record(|h| h.sessions.push(session));
         if back_end.is_some() && !is_there {
-            // Who does not come back is offline all the same.
+            // A user that never reconnects must still be reported offline.
             return;
         }
         route.leave();
@@ -50,7 +50,7 @@ pub(super) async fn run(world: Rc<World>) {
     }
 }
 
-/// Whether the connection lasts until then.
+/// Returns whether the connection stays open until `end`.
 async fn stay(line: &mut session::Session, route: &Route, end: u64) -> bool {
     while route.world.phase() == Phase::Running && route.world.now() < end {
         if let Some(Event::Closed) = line.next(route, Duration::from_millis(250)).await {
@@ -60,7 +60,7 @@ async fn stay(line: &mut session::Session, route: &Route, end: u64) -> bool {
     true
 }
 
-/// Somebody logs the user out on all devices: this one must lose its connection.
+/// Logs the user out on all devices, which must close this connection.
 async fn log_out(line: &mut session::Session, route: &Route, uid: &str) {
     let world = &route.world;
     let sent = world.now();

@@ -1,4 +1,4 @@
-//! A writer: sends on a schedule, whatever the cluster does, and again what was not acknowledged.
+//! An open-loop writer: sends on a schedule and retries unacknowledged messages.
 
 use std::{collections::VecDeque, rc::Rc, time::Duration};
 
@@ -14,18 +14,18 @@ use crate::{
     history::{Attempt, Outcome, RATE_LIMITED, TRY_AGAIN},
 };
 
-/// SENDs of one connection on their way at a time.
+/// Maximum SENDs in flight per connection.
 const WINDOW: usize = 8;
-/// How long a message is tried after nothing new is sent.
+/// How long retries continue during the draining phase.
 const DRAIN_MAX: Duration = Duration::from_secs(40);
-/// What could not be sent in time is sent later, but not what is older than this.
+/// How far the schedule may fall behind before sends are skipped.
 const BACKLOG: Duration = Duration::from_secs(5);
 /// An idle writer checks its schedule at least this often.
 pub(super) const IDLE_WAIT: Duration = Duration::from_millis(200);
 /// The share of rejected messages that is not retried, so that the checker can verify that they never appear.
 const ABANDON_PERCENT: u64 = 20;
 
-/// A message that a writer wants to be taken.
+/// A message that has not been acknowledged yet.
 #[derive(Clone)]
 struct Wish {
     channel: Channel,
@@ -35,7 +35,7 @@ struct Wish {
     wanted: u64,
 }
 
-/// A SEND without an answer.
+/// A SEND awaiting its SENDACK.
 struct Flying {
     wish: Wish,
     attempt: Attempt,
@@ -49,7 +49,7 @@ struct Writer {
     count: usize,
     /// When the next message is due.
     due: u64,
-    /// To be sent again, from this moment on.
+    /// Messages to retry, each with its earliest retry time.
     again: VecDeque<(u64, Wish)>,
     /// When draining began.
     draining: Option<u64>,
@@ -109,7 +109,7 @@ impl Writer {
         let words = format!("{}-{}", self.world.plan.writers[self.at].uid, self.count);
         let mut client_msg_no = words.clone();
         if self.world.does(Habit::SameNumber) && self.route.dice.chance(30) {
-            // That of the last message there, if there was one.
+            // Reuse the number of the previous message to this channel, if any.
             let last = self.count.saturating_sub(channels.len()).max(1);
             client_msg_no = format!("{}-{last}", self.uid());
         }
@@ -196,7 +196,7 @@ impl Writer {
         self.again = lost;
     }
 
-    /// Until something is to be done.
+    /// The time until the next send or retry.
     fn wait(&self) -> Duration {
         let now = self.world.now();
         let next = self.again.front().map_or(u64::MAX, |(from, _)| *from).min(self.next_due());
@@ -223,7 +223,7 @@ impl Writer {
         self.record(one.attempt);
     }
 
-    /// Sends over HTTP, one after the other, each until it is answered with success.
+    /// Sends sequentially over HTTP, retrying each message until it succeeds.
     async fn run_http(&mut self) {
         let world = self.world.clone();
         while world.phase() == Phase::Running {

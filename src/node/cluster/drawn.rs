@@ -1,6 +1,6 @@
-//! Secrets that a cluster draws once and keeps in group 0, the same at every node: the key that signs log-ins of managers,
-//! so that each node accepts what any other has signed (docs/settings.md#manager-users), and the manager token of a closed
-//! cluster that was given none (docs/security.md).
+//! Secrets that the cluster generates once and stores in the metadata group: the signing key for
+//! manager logins, so that a login is valid on every node (docs/settings.md#manager-users), and the
+//! manager token of a `profile: closed` cluster that has none configured (docs/security.md).
 
 use std::{io::Write as _, thread, time::Duration};
 
@@ -18,17 +18,17 @@ use jindou_core::{
 use super::Operator;
 use crate::node::process;
 
-/// How often a node looks whether there is a manager token, until there is one.
+/// Retry interval until a manager token exists.
 const DRAW_PAUSE: Duration = Duration::from_millis(200);
-/// Its random bytes.
+/// Random bytes in a generated manager token.
 const TOKEN_SIZE: usize = 24;
 
 impl Operator {
-    /// The key: this node's copy of it, else what the leader of group 0 has. Whoever finds none
-    /// draws one; of several the first that is committed stands.
+    /// Returns the login key from the local replica or the metadata leader, generating it if none
+    /// exists. With concurrent writers, the first commit wins.
     ///
     /// # Errors
-    /// A text for the operator: no majority of group 0 has answered.
+    /// The metadata group has no quorum. The message is meant for the operator.
     pub(in crate::node) async fn login_key(&self) -> Result<Secret, String> {
         if let Some(key) = self.control.metadata().read(|metadata| metadata.login_key.clone()) {
             return Ok(Secret::new(key));
@@ -54,13 +54,14 @@ impl Operator {
         manager_token(self.control.metadata())
     }
 
-    /// Draws a manager token if the cluster has none, as soon as it can keep one, and shows it: nobody else ever does.
+    /// Generates a manager token once the cluster can store one, unless it exists. Only the
+    /// generating node prints it, once.
     pub(in crate::node) async fn draw_manager_token(self) {
         let mut told = String::new();
         loop {
             match self.try_to_draw().await {
                 Ok(drawn) => return drawn.into_iter().for_each(show),
-                // A node that waits for others says so elsewhere.
+                // Waiting for peers is reported elsewhere.
                 Err(why) if why != told => {
                     tracing::debug!("the manager token is not known yet: {why}");
                     told = why;
@@ -71,7 +72,7 @@ impl Operator {
         }
     }
 
-    /// The token, if this node is the one that has drawn it.
+    /// Returns the token if this node generated it.
     async fn try_to_draw(&self) -> Result<Option<String>, String> {
         if self.manager_token().is_some() || self.read_drawn(MANAGER_TOKEN).await?.is_some() {
             return Ok(None);
@@ -83,7 +84,7 @@ impl Operator {
         self.control.write(vec![entry], true).await?;
         let kept = self.read_drawn(MANAGER_TOKEN).await?;
         let kept = kept.ok_or_else(|| "the manager token is not written".to_owned())?;
-        // Another node may have been faster.
+        // Another node may have committed its token first.
         Ok(Some(drawn).filter(|drawn| *drawn.as_bytes() == *kept))
     }
 
@@ -100,7 +101,8 @@ impl Operator {
     }
 }
 
-/// Writes the token to stdout, past the log and its files. The shard does not wait for whoever reads there.
+/// Prints the token to stdout, bypassing the log. Uses a thread so that a blocked stdout cannot
+/// stall the shard.
 fn show(token: String) {
     let text = format!(
         "\nThis cluster has drawn its manager token, which is shown only now. Back ends and `jindou cluster` need it:\n\n  \
@@ -115,12 +117,12 @@ fn show(token: String) {
     }
 }
 
-/// This node's copy of the manager token that the cluster has drawn.
+/// The generated manager token, from the local metadata replica.
 pub(in crate::node) fn manager_token(metadata: &SharedMetadata) -> Option<Secret> {
     metadata.read(|metadata| metadata.manager_token.clone()).map(Secret::new)
 }
 
-/// This node's copy of the keys of managers who have logged out, of those that begin so.
+/// The manager logout records with this key prefix, from the local metadata replica.
 pub(in crate::node) fn logouts(metadata: &SharedMetadata, prefix: &str) -> Vec<Bytes> {
     metadata.read(|metadata| {
         let from = metadata.logouts.range(prefix.to_owned()..);

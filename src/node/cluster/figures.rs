@@ -1,5 +1,5 @@
-//! What this node knows of its links and groups by itself: each shard tells its part, the one that
-//! is asked adds them up.
+//! Link and Raft group metrics of this node, collected from all shards by the shard that serves the
+//! request.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,21 +14,21 @@ use jindou_net::link::LinkStatus;
 
 use super::{NodeHost, Operator};
 
-/// How long a shard of this node may take to tell its part.
+/// Timeout for a shard to report its metrics.
 const TELL_MAX: Duration = Duration::from_millis(1_000);
 
-/// A shard's part.
+/// The cluster metrics of one shard.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ShardFigures {
     /// Its links to each other node.
     links: Vec<LinkStatus>,
     groups: GroupFigures,
-    /// By other node: what its replica furthest behind lacks of the groups that are led here.
+    /// Per peer, its largest replication lag among the groups led here.
     lags: BTreeMap<NodeId, u64>,
 }
 
 impl Operator {
-    /// This node's links and groups. An error is for the operator.
+    /// Collects this node's link and Raft group metrics. Errors are meant for the operator.
     pub(in crate::node) async fn figures(&self) -> Result<ClusterFigures, String> {
         let (settings, host) = (self.control.settings(), &self.host);
         let told = (0..settings.shard_count).map(|shard| async move {
@@ -55,11 +55,11 @@ impl Operator {
     }
 }
 
-/// A shard's part.
+/// Computes the metrics of the current shard.
 pub(super) fn shard_figures(control: &Control, host: &NodeHost) -> ShardFigures {
     let settings = control.settings();
     let nodes = match control.metadata().read(|metadata| metadata.holders().len()) {
-        // The cluster is being founded, of those that the configuration names.
+        // During bootstrap, use the configured members.
         0 => settings.members.len(),
         holders => holders,
     };
@@ -79,13 +79,13 @@ fn count(n: usize) -> u64 {
     u64::try_from(n).unwrap_or(u64::MAX)
 }
 
-/// Entries of a log that ends at `last` beyond those up to `index`. Indices begin with 0.
+/// The number of entries after `index` in a log that ends at `last`. Indices start at 0.
 fn beyond(last: Option<u64>, index: Option<u64>) -> u64 {
     let entries = |end: Option<u64>| end.map_or(0, |end| end.saturating_add(1));
     entries(last).saturating_sub(entries(index))
 }
 
-/// What the groups of a shard amount to, seen with its links.
+/// Summarizes a shard's Raft groups, using its links to determine liveness.
 fn of_groups(
     own: NodeId,
     voters_wanted: u64,
@@ -136,7 +136,7 @@ fn of_groups(
     ShardFigures { links, groups, lags }
 }
 
-/// The node's figures from those of all its shards.
+/// Aggregates the metrics of all shards.
 fn sum(shards: &[ShardFigures]) -> ClusterFigures {
     let mut peers: BTreeMap<NodeId, (usize, PeerFigures)> = BTreeMap::new();
     let mut all = GroupFigures::default();
@@ -199,7 +199,7 @@ fn unmet(node: NodeId, address: &str) -> PeerFigures {
     }
 }
 
-/// One shard's links to a node.
+/// Adds one shard's link to a peer's totals.
 fn add(peer: &mut PeerFigures, link: &LinkStatus) {
     peer.was_up |= link.incarnation.is_some();
     peer.down_ms = peer.down_ms.max(link.down_ms);
@@ -247,7 +247,7 @@ mod tests {
         }
     }
 
-    /// A group of nodes 1 to 3 with a log of 100 entries, followed by them up to these indices.
+    /// A group of nodes 1 to 3 with 100 log entries, replicated up to the `matched` indices.
     fn group(leading: bool, matched: &[(u64, Option<u64>)]) -> GroupStatus {
         GroupStatus {
             voters: [1, 2, 3].map(NodeId).to_vec(),
@@ -303,7 +303,7 @@ mod tests {
         assert_eq!((two.queue_size, two.requests, two.resets, two.rtt_us), (10, 6, 2, Some(100)));
         assert!(!three.is_up && three.down_ms == Some(700) && three.rtt_us == Some(150));
         assert_eq!(three.trouble.as_deref(), Some("no answer"));
-        // A shard that has not heard of a node does not reach it.
+        // A shard without a link to a peer counts as disconnected.
         assert!(!sum(&[one, shard(vec![], vec![])]).peers.iter().any(|peer| peer.is_up));
     }
 

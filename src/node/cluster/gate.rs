@@ -1,4 +1,4 @@
-//! What the links ask of the control plane: who may come in, and how far disks are.
+//! Peer admission and disk position exchange for link handshakes, backed by the control plane.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use jindou_net::link::{Gatekeeper, HelloInfo, Purpose, Refusal, RefusalCode};
 
 use crate::node::health::NodeHealth;
 
-/// A node view: every shard asks the same one.
+/// Shared by all shards of the node.
 pub(super) struct Gate {
     pub(super) common: Arc<Common>,
     pub(super) positions: Arc<Positions>,
@@ -56,7 +56,7 @@ impl Gatekeeper for Gate {
 
     fn see_slot_count(&self, slot_count: Option<u16>, is_fixed: bool) {
         let slot_count = slot_count.unwrap_or(self.slots.number_count);
-        // Else it has another cluster.slotCount, and can have nothing to do with this node.
+        // Otherwise the peer has a different cluster.slotCount and is incompatible.
         if slot_count != 0 && self.slots.number_count.is_multiple_of(slot_count) {
             self.common.see_slot_count(slot_count, is_fixed);
         }

@@ -1,4 +1,5 @@
-//! Between the links and the shard: frames of groups, envelopes, questions of the control plane, and word of the peers.
+//! Dispatches link traffic to a shard: Raft frames, envelopes, control requests and peer state
+//! changes.
 
 use std::{
     cell::{OnceCell, RefCell},
@@ -23,13 +24,13 @@ use jindou_net::{
 
 use crate::node::health::NodeHealth;
 
-/// What comes in on the links of a shard.
+/// The handler for a shard's incoming link traffic.
 pub(in crate::node) struct Inbound {
     handle: Handle,
     health: Arc<NodeHealth>,
-    /// By node: drawn at its start, as it was last seen.
+    /// The last known incarnation of each peer.
     incarnations: RefCell<BTreeMap<NodeId, u64>>,
-    /// Made after the links, which they use.
+    /// Set later, because both depend on the links.
     inner: OnceCell<(Groups, Control)>,
 }
 
@@ -39,7 +40,7 @@ impl Inbound {
         Self { handle, health, incarnations: RefCell::default(), inner: OnceCell::new() }
     }
 
-    /// The groups and the control plane are there.
+    /// Attaches the Raft groups and the control plane.
     pub(in crate::node) fn open(&self, groups: &Groups, control: &Control) {
         // Once per shard.
         let _ = self.inner.set((groups.clone(), control.clone()));
@@ -81,7 +82,7 @@ impl LinkInbound for Inbound {
 
     fn peer(&self, node: NodeId, state: PeerState) {
         self.health.set_reached(node, matches!(state, PeerState::Up { .. }));
-        // Each shard has links of its own; one line is enough.
+        // Every shard has its own links; log only once.
         if self.handle.shard() == ShardId(0) {
             match state {
                 PeerState::Up { .. } => tracing::info!("node {} is reached", node.0),
@@ -122,7 +123,7 @@ impl LinkInbound for Inbound {
             return;
         }
         if refusal.code == RefusalCode::Later {
-            // One of the two begins.
+            // One of the two nodes is still starting.
             return tracing::info!("no links with node {} yet: {refusal}", node.0);
         }
         tracing::error!("node {} refuses this node: {refusal}", node.0);
@@ -131,13 +132,13 @@ impl LinkInbound for Inbound {
         }
         let is_member = self.inner.get().is_some_and(|(_, control)| control.is_member());
         if is_member && refusal.code == RefusalCode::NotMember {
-            // It has no links any more, and so nothing to serve: /health turns red by that.
+            // Without links this node can serve nothing, so /health fails; this adds the reason.
             self.health.set_waiting(Some(format!("node {} says: {refusal}", node.0)));
         }
     }
 }
 
-/// Carries the frames of the groups.
+/// Sends Raft frames over the peer links.
 pub(in crate::node) struct LinkTransport(pub(in crate::node) Links);
 
 impl Transport for LinkTransport {

@@ -7,7 +7,7 @@ use jindou_core::id::{NodeId, SlotId};
 use super::Operator;
 
 impl Operator {
-    /// Compares the replicas of a slot; `None`: still in progress.
+    /// Compares the replicas of a Raft group; `None`: still in progress.
     pub(in crate::node) async fn verify(
         &self,
         slot: SlotId,

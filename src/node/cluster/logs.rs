@@ -1,5 +1,5 @@
-//! A replica's log for operators: what kind of entries it holds and when they were made; never what
-//! stands in them, which are messages and tokens.
+//! Raft log inspection for operators. Shows entry types and times but never contents, which include
+//! messages and tokens.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use jindou_core::effect::Place;
 
 use super::Operator;
 
-/// How long a node may take to read its log.
+/// Timeout for a node to read its log.
 const READ_MAX: Duration = Duration::from_secs(5);
 
 fn view(line: LogLine) -> LogEntryView {

@@ -1,5 +1,4 @@
-//! Messages between the shards of this node: what one shard asks another about its groups. Rare, so
-//! queues between threads will do.
+//! Control messages between the shards of this node. They are rare, so ordinary channels suffice.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -21,18 +20,18 @@ use super::{
     figures::{ShardFigures, shard_figures},
 };
 
-/// A question on its way to another shard.
+/// A request to another shard.
 pub(super) enum Message {
-    /// One that other nodes may ask too.
+    /// A control request, as also sent by peers.
     ControlRequest(ControlRequest, flume::Sender<ControlResponse>),
-    /// How are your links and groups?
+    /// A request for the shard's link and Raft group metrics.
     Figures(flume::Sender<ShardFigures>),
 }
 
-/// Takes what other shards of this node have put for one.
+/// Handles the messages queued for this shard.
 pub(super) fn take(control: &Control, host: &NodeHost) {
     while let Some(message) = host.mailboxes.take(host.shard()) {
-        // Whoever asked may have gone.
+        // The requester may have timed out.
         match message {
             Message::Figures(answer) => drop(answer.send(shard_figures(control, host))),
             Message::ControlRequest(request, answer) => {
@@ -45,7 +44,7 @@ pub(super) fn take(control: &Control, host: &NodeHost) {
     }
 }
 
-/// The way to every shard of this node.
+/// The control mailboxes of all shards.
 #[derive(Clone)]
 pub(in crate::node) struct Mailboxes {
     boxes: Arc<[(flume::Sender<Message>, flume::Receiver<Message>)]>,
@@ -54,32 +53,32 @@ pub(in crate::node) struct Mailboxes {
 }
 
 impl Mailboxes {
-    /// Empty boxes.
+    /// Creates empty mailboxes.
     pub(in crate::node) fn new(shard_count: u16) -> Self {
         let boxes = (0..shard_count).map(|_| flume::unbounded()).collect();
         Self { boxes, wakers: Arc::default() }
     }
 
-    /// The shards run.
+    /// Registers the wakers once the shards are running.
     pub(in crate::node) fn open(&self, wakers: Vec<ShardWaker>) {
         // Once per process.
         let _ = self.wakers.set(wakers);
         self.wake_all();
     }
 
-    /// Wakes every shard: something that all of them look at has changed.
+    /// Wakes every shard after a change to shared state.
     pub(in crate::node) fn wake_all(&self) {
         for waker in self.wakers.get().into_iter().flatten() {
             waker.wake();
         }
     }
 
-    /// What has come for a shard.
+    /// Pops the next message for a shard.
     pub(super) fn take(&self, shard: ShardId) -> Option<Message> {
         self.boxes.get(usize::from(shard.0))?.1.try_recv().ok()
     }
 
-    /// Asks a shard of this node.
+    /// Sends a control request to a local shard.
     pub(super) async fn ask(&self, shard: ShardId, request: ControlRequest) -> ControlResponse {
         let (answer, answered) = flume::bounded(1);
         if !self.put(shard, Message::ControlRequest(request, answer)) {
@@ -91,14 +90,14 @@ impl Mailboxes {
             .unwrap_or_else(|_| ControlResponse::later("the shard has ended"))
     }
 
-    /// Asks a shard of this node for its figures. One that is not there says nothing.
+    /// Requests a shard's metrics. The channel disconnects if the shard does not exist.
     pub(super) fn ask_figures(&self, shard: ShardId) -> flume::Receiver<ShardFigures> {
         let (answer, answered) = flume::bounded(1);
         self.put(shard, Message::Figures(answer));
         answered
     }
 
-    /// Has every shard hand over what it leads; from a thread of its own.
+    /// Makes every shard transfer its leaderships. Blocks, so it must not run on a shard.
     pub(in crate::node) fn hand_over(&self, time_max: Duration) {
         let end = Instant::now() + time_max;
         let (answer, answered) = flume::unbounded();
@@ -118,7 +117,7 @@ impl Mailboxes {
         let Some((sender, _)) = self.boxes.get(place) else {
             return false;
         };
-        // The receiving end lives as long as this one.
+        // `self` holds the receiver, so sending cannot fail.
         let is_put = sender.send(message).is_ok();
         if let Some(waker) = self.wakers.get().and_then(|wakers| wakers.get(place)) {
             waker.wake();

@@ -1,7 +1,7 @@
-//! This node as one of a cluster: the control plane (`jindou_cluster::control`) on real links.
+//! Runs the control plane (`jindou_cluster::control`) over real peer links.
 //!
-//! Messages and Raft frames do not come by here: they go from the executor and from the groups
-//! through `inbound` straight to the links.
+//! Envelopes and Raft frames bypass it: they pass directly between the links and the executor or
+//! Raft groups (see `inbound`).
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -52,7 +52,7 @@ pub(super) use self::{
 };
 use super::{health::NodeHealth, process, shard::Parts};
 
-/// What all shards share about the cluster. A node view.
+/// Cluster state shared by all shards of the node.
 #[derive(Clone)]
 pub(super) struct ClusterParts {
     settings: Arc<ClusterSettings>,
@@ -65,10 +65,10 @@ pub(super) struct ClusterParts {
 }
 
 impl ClusterParts {
-    /// For a node with this disk.
+    /// Creates the shared state from the node's storage.
     ///
     /// # Errors
-    /// The system gives no random bytes.
+    /// The OS random source failed.
     pub(super) fn new(
         mut settings: ClusterSettings,
         storage: &Storage,
@@ -113,17 +113,17 @@ impl ClusterParts {
         Links::new(handle.clone(), settings, self.identity.clone(), inbound)
     }
 
-    /// Its slots, and how the API numbers them.
+    /// The mapping from slots to Raft groups.
     pub(super) fn slots(&self) -> Slots {
         self.settings.slots
     }
 
-    /// How its groups behave.
+    /// The options for this node's Raft groups.
     pub(super) fn options(&self) -> Options {
         Options { seed: self.incarnation, ..Options::default() }
     }
 
-    /// The control plane's part on one shard, and the shard as that sees it.
+    /// Creates one shard's control plane and its host adapter.
     pub(super) fn control(
         &self,
         handle: &Handle,

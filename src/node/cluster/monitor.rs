@@ -11,7 +11,7 @@ use super::{NodeHost, Operator};
 const HEALTHY_INTERVAL: Duration = Duration::from_secs(2);
 const UNHEALTHY_INTERVAL: Duration = Duration::from_millis(250);
 const STARTUP_INTERVAL: Duration = Duration::from_millis(5);
-/// After a stall, leadership is not rebalanced to this node for so long.
+/// How long after a stall leadership is not rebalanced to this node.
 const PROBATION: Duration = Duration::from_secs(60);
 
 impl Operator {

@@ -1,4 +1,4 @@
-//! The cluster in the words of the HTTP API.
+//! Cluster inspection and administration for the HTTP API.
 
 use std::{rc::Rc, time::Duration};
 
@@ -19,15 +19,15 @@ use jindou_core::{
 
 use super::NodeHost;
 
-/// A change that an operator asked for is answered within this time or goes on unseen.
+/// Response timeout for an admin action; the action itself continues afterwards.
 const CHANGE_MAX: Duration = Duration::from_secs(50);
-/// How long to wait for the metadata of a new cluster, and how often to look.
+/// Timeout and poll interval while waiting for a new cluster's metadata.
 const FOUNDING_MAX: Duration = Duration::from_secs(3);
 const FOUNDING_PAUSE: Duration = Duration::from_millis(20);
-/// How often to look again for the leaders of all slots, and when.
+/// Retries and interval for finding the leaders of all Raft groups.
 const LOOK_AGAIN_MAX: usize = 5;
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
-/// Copies that v2 tells of when nothing is configured.
+/// The replica count that v2 reports by default.
 const USUAL_REPLICA_COUNT: usize = 3;
 
 fn ids(nodes: &[u64]) -> Vec<NodeId> {
@@ -38,7 +38,7 @@ fn count(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 
-/// Answers the API's questions about the cluster, on the shard that was asked.
+/// Serves the API's cluster requests on the shard that received them.
 #[derive(Clone)]
 pub(in crate::node) struct Operator {
     pub(super) control: Control,
@@ -46,13 +46,13 @@ pub(in crate::node) struct Operator {
 }
 
 impl Operator {
-    /// Of a shard with this part of the control plane.
+    /// Wraps a shard's control plane.
     pub(in crate::node) fn new(control: Control, host: Rc<NodeHost>) -> Self {
         Self { control, host }
     }
 
-    /// The metadata. A new cluster serves messages a moment before its first leader has written it:
-    /// that moment passes here.
+    /// Waits for the metadata: a new cluster serves messages shortly before its first leader has
+    /// written it.
     async fn founded(&self) -> Result<Metadata, String> {
         let tries = FOUNDING_MAX.as_millis() / FOUNDING_PAUSE.as_millis();
         for _ in 0..tries {
@@ -65,11 +65,11 @@ impl Operator {
         Err("this node belongs to no cluster yet".to_owned())
     }
 
-    /// The cluster as this node can find out now.
+    /// The current cluster state as observed from this node.
     pub(in crate::node) async fn view(&self) -> Result<ClusterView, String> {
         let metadata = self.founded().await?;
         let mut observed = self.control.look().await;
-        // Leaders change, and renew what they lead by: only who is missing for longer is told of.
+        // Retry, so that an election or lease renewal is not reported as a missing leader.
         for _ in 0..LOOK_AGAIN_MAX {
             if observed.led.len() > usize::from(self.control.settings().slot_count) {
                 break;
@@ -143,7 +143,7 @@ impl Operator {
         })
     }
 
-    /// What the replicas of one slot say.
+    /// The state of each replica of a Raft group.
     pub(in crate::node) async fn replicas(&self, slot: SlotId) -> Result<Vec<ReplicaView>, String> {
         let observed = self.control.look().await;
         let of = |node: NodeId, group: &GroupReport| ReplicaView {
@@ -171,7 +171,7 @@ impl Operator {
             .collect())
     }
 
-    /// Changes the cluster.
+    /// Performs an admin action.
     pub(in crate::node) async fn change(&self, change: ClusterChange) -> Result<(), String> {
         let (node, change) = match change {
             ClusterChange::Migrate { slot, from, to } => return self.migrate(slot, from, to).await,
@@ -186,7 +186,7 @@ impl Operator {
         outcome(self.control.answer(ControlRequest::Node { node: node.0, change, hops: 0 }).await)
     }
 
-    /// Makes a cluster of this node alone, on the first shard.
+    /// Turns this node into a single-node cluster. Runs on the first shard.
     pub(in crate::node) async fn recover(&self) -> Result<Recovery, String> {
         let (own, first) = (self.control.settings().node, Place::Shard(ShardId(0)));
         let slots = |slots: Vec<u16>| slots.into_iter().map(SlotId).collect();
@@ -219,7 +219,7 @@ impl Operator {
         outcome(self.control.ask(leader, Place::Slot(slot), request, CHANGE_MAX).await)
     }
 
-    /// The voter after the present leader takes over.
+    /// Transfers leadership to the next voter.
     async fn elect(&self, slot: SlotId) -> Result<(), String> {
         let (leader, group) = self.led(slot).await?;
         let mut voters = ids(&group.voters);

@@ -1,4 +1,4 @@
-//! What the API asks the APIs of other nodes.
+//! Forwards report queries to the APIs of other nodes.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use jindou_core::{
 
 use super::Operator;
 
-/// How long the other nodes may take.
+/// Timeout when querying all nodes.
 const REPORT_MAX: Duration = Duration::from_millis(1_000);
-/// And one that is asked alone: a plugin of its may have to answer.
+/// Timeout when querying one node, which may have to wait for a plugin.
 const ALONE_MAX: Duration = Duration::from_secs(5);
 
 impl Operator {
-    /// What the other nodes answer, or only one.
+    /// Queries all other nodes, or `only` one.
     pub(in crate::node) async fn reports(
         &self,
         only: Option<NodeId>,

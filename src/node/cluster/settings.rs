@@ -1,4 +1,4 @@
-//! What of the configuration concerns the cluster.
+//! Derives the control plane and link settings from the configuration.
 
 use std::{fs, path::Path};
 
@@ -16,20 +16,20 @@ use crate::config::{Config, TlsFiles};
 /// See [`crate::config::Cluster`].
 #[derive(Clone, Debug)]
 pub(in crate::node) struct ClusterSettings {
-    /// What the control plane goes by.
+    /// Control plane settings.
     pub(super) control: Settings,
     pub(super) slots: Slots,
     /// The configured secret.
     pub(super) secret: Option<Bytes>,
-    /// What links show and believe; `None`: they are plain.
+    /// Mutual TLS for links; `None`: plaintext.
     pub(super) tls: Option<LinkTls>,
 }
 
 impl ClusterSettings {
-    /// From the configuration.
+    /// Builds the settings.
     ///
     /// # Errors
-    /// What can't work, with what to do about it.
+    /// The configuration is invalid; the message explains how to fix it.
     pub(in crate::node) fn of(
         config: &Config,
         shard_count: u16,
@@ -64,7 +64,7 @@ impl ClusterSettings {
             replica_count: cluster.replica_count,
             format: FORMAT,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            // Known when the disk is open.
+            // Set once storage is open.
             written_ms: None,
             directory_id: None,
         };

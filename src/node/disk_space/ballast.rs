@@ -1,6 +1,7 @@
-//! A file that holds disk space for the day when another process has taken the rest.
+//! A ballast file that reserves disk space in case another process fills the disk.
 //!
-//! Its blocks are allocated beyond its length of zero, so creating it writes no data and backups copy none.
+//! Its blocks are allocated beyond its length of zero, so creating it writes no data and backups
+//! copy none.
 
 use std::{
     fs::{self, File},

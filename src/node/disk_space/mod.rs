@@ -25,7 +25,7 @@ pub(super) use self::{ballast::BALLAST_FILE, coordinator::attach, monitor::Monit
 /// The metadata group has a key with this prefix and the node ID for each low node.
 const LOW_PREFIX: &str = "disk_low/";
 
-/// What the monitor, the coordinator and the shards share.
+/// State shared by the monitor, the coordinator and the shards.
 #[derive(Debug)]
 pub(super) struct DiskSpace {
     state: Mutex<State>,

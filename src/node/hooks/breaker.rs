@@ -1,25 +1,26 @@
-//! Whoever fails again and again is left alone for a while: nobody waits for it meanwhile.
+//! Circuit breaker: after repeated failures, requests to the backend fail fast for a while.
 
 use std::time::{Duration, Instant};
 
 use crate::node::webhook::Backoff;
 
-/// Calls that fail in a row until it counts as gone.
+/// Consecutive failures that open the circuit.
 const FAILURES_MAX: u32 = 5;
 
-/// What is known of it.
+/// The circuit state of one backend.
 #[derive(Debug, Default)]
 pub(super) struct Breaker {
     failures: u32,
     backoff: Backoff,
-    /// Nobody calls before.
+    /// Requests are blocked until this time.
     rests_until: Option<Instant>,
-    /// When that was decided. Calls that were under way then say nothing new.
+    /// When the circuit opened. Failures of requests started earlier are ignored.
     rests_since: Option<Instant>,
 }
 
 impl Breaker {
-    /// Whether a call may begin. After a rest one goes first, and the others wait for what becomes of it.
+    /// Whether a request may start. After the cooldown, one probe is allowed and the others are
+    /// blocked until its result or timeout.
     pub(super) fn lets_call(&mut self, now: Instant, patience: Duration) -> bool {
         match self.rests_until {
             Some(until) if now < until => false,
@@ -31,7 +32,7 @@ impl Breaker {
         }
     }
 
-    /// A call that began then has succeeded, or not. Gives for how long nobody calls, if that begins now.
+    /// Records the result of a request. Returns the cooldown if this opens the circuit.
     pub(super) fn note(&mut self, is_done: bool, begun: Instant, now: Instant) -> Option<Duration> {
         if is_done {
             *self = Self::default();

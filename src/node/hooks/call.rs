@@ -1,4 +1,4 @@
-//! A call of the back end that judges: what it is asked, and what its answer means (docs/hooks.md#the-call).
+//! The HTTP client for the `hooks.beforeSend` backend (docs/hooks.md#the-call).
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::{
 };
 
 const EVENT: &str = "msg.beforeSend";
-/// An answer may change all messages of a call, each in base64.
+/// A response may replace every payload of a batch, in base64.
 const RESPONSE_SIZE_MAX: u64 = 16 << 20;
-/// Connections that are kept.
+/// Maximum pooled connections.
 const IDLE_MAX: usize = 32;
 
-/// The way to the back end. Its copies share their connections.
+/// A client for the moderation backend. Clones share a connection pool.
 #[derive(Clone)]
 pub(super) struct Judge {
     agent: Agent,
@@ -28,7 +28,7 @@ pub(super) struct Judge {
     secret: Option<Secret>,
 }
 
-/// Why there are no verdicts.
+/// A failed hook request.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
     #[error("{}", told(.0))]
@@ -41,7 +41,7 @@ pub(super) enum CallError {
     Count { got: usize, wanted: usize },
 }
 
-/// What the answer says of a message; `null` and `{}`: it goes on.
+/// The backend's verdict on one message; `null` and `{}` mean pass.
 #[derive(Debug, Default, Deserialize)]
 struct Said {
     reason: Option<u8>,
@@ -61,7 +61,7 @@ impl Judge {
         Self { agent: Agent::new_with_config(config), url: with_event(url, EVENT), secret }
     }
 
-    /// Asks about some messages; a verdict for each, which is unknown if what is said of it is none.
+    /// Requests one verdict per message. An invalid item yields an unknown verdict.
     pub(super) fn ask(
         &self,
         messages: &[SharedMessage],
@@ -80,7 +80,7 @@ impl Judge {
     }
 }
 
-/// An answer without a body lets all pass.
+/// Parses a response. An empty body passes all messages.
 fn verdicts(body: &[u8], wanted: usize) -> Result<Vec<Verdict>, CallError> {
     if body.trim_ascii().is_empty() {
         return Ok(vec![Verdict::Pass; wanted]);

@@ -1,5 +1,5 @@
-//! Plugins that judge what clients send, one after the other (docs/plugins.md#judging). No thread waits for them: each
-//! answer asks the next one.
+//! Runs client messages through the moderating plugins in order (docs/plugins.md#judging). No
+//! thread blocks: each response callback invokes the next plugin.
 
 use std::{
     sync::{Arc, OnceLock, PoisonError, RwLock},
@@ -16,24 +16,24 @@ use crate::plugins::{
     messages::{Conn, SendPacket},
 };
 
-/// Who judges.
+/// The plugins that moderate messages.
 pub(super) struct Chain {
     plugins: OnceLock<Plugins>,
-    /// Their numbers, in their order.
+    /// Plugin IDs in priority order.
     judges: RwLock<Arc<[String]>>,
-    /// Somebody else judges anyway.
+    /// Whether another hook keeps moderation enabled without plugins.
     is_always_on: bool,
-    /// How long they have, all together.
+    /// Total time for all plugins.
     patience: Duration,
 }
 
-/// A message on its way through them.
+/// One message's progress through the chain.
 struct Round {
     case: Case,
     judges: Arc<[String]>,
-    /// How many have judged.
+    /// Index of the next plugin.
     place: usize,
-    /// What the last one has said.
+    /// The reason code from the previous plugin.
     reason: u32,
     until: Instant,
 }
@@ -51,17 +51,17 @@ impl Chain {
 
 impl Desk {
     pub(super) fn set_plugins(&self, plugins: &Plugins) {
-        // There is one host.
+        // Set only once: a node has one plugin host.
         let _ = self.chain.plugins.set(plugins.clone());
         self.plugins_changed();
     }
 
-    /// Has the shards know whether anybody judges now.
+    /// Rebuilds the chain and notifies the shards whether moderation is enabled.
     pub(super) fn plugins_changed(&self) {
         let Some(plugins) = self.chain.plugins.get() else {
             return;
         };
-        // Held until the shards are told: of two changes they hear the later one last.
+        // Hold the lock while notifying, so that shards receive concurrent updates in order.
         let mut judges = self.chain.judges.write().unwrap_or_else(PoisonError::into_inner);
         *judges = plugins.with_method("Send").into();
         let are_on = !judges.is_empty();
@@ -71,7 +71,7 @@ impl Desk {
         }
     }
 
-    /// Shows plugins what has passed all others.
+    /// Passes messages that cleared the other hooks to the plugins.
     pub(super) fn show(self: &Arc<Self>, cases: Vec<Case>) {
         let judges = self.chain.judges();
         if judges.is_empty() {
@@ -84,12 +84,12 @@ impl Desk {
         }
     }
 
-    /// Asks the next plugin, or says what the last one has said.
+    /// Invokes the next plugin, or reports the final verdict.
     fn go_on(self: &Arc<Self>, mut round: Round) {
         let Some(plugins) = self.chain.plugins.get() else {
             return self.answer([round.end()]);
         };
-        // One may have gone since they were listed.
+        // A plugin may have disconnected since the list was built.
         let is_there = |no: &String| plugins.is_there(no) == Some(true);
         let mut left = round.judges.iter().enumerate().skip(round.place);
         let Some((place, no)) = left.find(|(_, no)| is_there(no)) else {
@@ -122,7 +122,8 @@ impl Desk {
         }
     }
 
-    /// There is no verdict: the next one judges, if the message may go on and there is time.
+    /// Handles a missing verdict: continues with the next plugin if the channel type fails open and
+    /// time remains.
     fn fail(self: &Arc<Self>, mut round: Round, why: &str) {
         self.remind(why);
         if !self.open.contains(round.case.message.channel.kind) {
@@ -138,7 +139,8 @@ impl Desk {
 }
 
 impl Round {
-    /// What becomes of the message by the last word. v2's plugins leave the reason alone, or at 0.
+    /// Derives the verdict from the last reason code. v2 plugins pass a message by leaving it
+    /// unchanged or 0.
     fn end(&self) -> (ShardId, Event) {
         self.case.end(if self.reason <= Code::Success as u32 {
             Verdict::Pass

@@ -1,12 +1,13 @@
-//! Hooks (docs/hooks.md): a list of words, a back end and plugins judge what clients send, before it is stored.
+//! Moderation hooks (docs/hooks.md): a word filter, a backend and plugins check client messages
+//! before they are stored.
 //!
 //! ```text
-//! shard ──Effect::Judge──► queue ──► thread: words, then ──POST──► back end, then ──► plugins
-//!   ◄──Event::Judged── queue per shard ◄──┴───────────────────────────────────────────────┘
+//! shard ──effect──► queue ──► worker: word filter ──POST──► backend ──► plugins
+//!   ◄──verdict── queue per shard ◄──┴──────────────────────────────────────┘
 //! ```
-//! What a shard has judged at the same time is bounded, and so are the queues. A thread takes what has gathered while
-//! all were busy, so calls grow with the load and nothing waits for company. Whatever becomes of a call, no shard
-//! waits for it longer than its own time.
+//! Each shard limits its in-flight messages, which bounds the queues. A worker takes whatever has
+//! queued up, so batches grow with load without a batching delay. Shards enforce their own timeout
+//! regardless of the hooks.
 
 mod breaker;
 mod call;
@@ -45,48 +46,48 @@ use self::{
 use super::{Running, certificate::stamp};
 use crate::{config::Config, plugins::Plugins};
 
-/// Calls under way at once.
+/// Worker threads with a backend, and thus concurrent requests.
 const CALL_COUNT: usize = 16;
-/// Threads if there is no back end to call.
+/// Worker threads without a backend.
 const OTHER_COUNT: usize = 2;
-/// Messages in one call.
+/// Maximum messages per request.
 const BATCH_COUNT_MAX: usize = 64;
-/// And their payloads, about.
+/// Approximate maximum payload bytes per request.
 const BATCH_SIZE_MAX: usize = 1 << 20;
-/// What a thread needs: it calls no deep code.
+/// Workers have shallow call stacks.
 const STACK_SIZE: usize = 512 << 10;
-/// How often the file of words is looked at.
+/// Interval between checks for a changed word list.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The shards' way to those who judge. Cheap to clone.
+/// The shards' handle to the moderation workers. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Hooks {
     cases: flume::Sender<Case>,
-    /// By shard: what it has to hear.
+    /// Events for each shard.
     told: Arc<[flume::Receiver<Event>]>,
     desk: Arc<Desk>,
 }
 
-/// A SEND on its way through the hooks.
+/// A SEND being moderated.
 struct Case {
     shard: ShardId,
     number: u64,
-    /// As it is by now.
+    /// The message, including modifications so far.
     message: SharedMessage,
     session: SenderSession,
     is_changed: bool,
-    /// Somebody has given no verdict, and it went on.
+    /// A hook returned no verdict and the message failed open.
     is_unjudged: bool,
     since: Instant,
 }
 
-/// What every thread has.
+/// State shared by the workers.
 struct Desk {
     cases: flume::Receiver<Case>,
     shards: Vec<flume::Sender<Event>>,
     running: Arc<OnceLock<Running>>,
     words: Option<Arc<RwLock<Words>>>,
-    /// What is on the list is refused, not masked.
+    /// Whether blocked words cause a rejection instead of masking.
     refuses_words: bool,
     judge: Option<Judge>,
     breaker: Mutex<Breaker>,
@@ -94,17 +95,17 @@ struct Desk {
     failures: Arc<AtomicU64>,
     told: Mutex<Refusals>,
     begun: Instant,
-    /// How long a SEND may take here.
+    /// Time allowed for the backend's verdict, including queueing.
     patience: Duration,
-    /// Where messages go on without a verdict.
+    /// Channel types that accept a message without a verdict.
     open: Kinds,
 }
 
 impl Hooks {
-    /// Starts the threads, if anybody is to judge.
+    /// Spawns the workers.
     ///
     /// # Errors
-    /// The list of words is of no use, or the system gives no threads.
+    /// The word list is invalid, or a thread cannot be spawned.
     pub(super) fn start(
         config: &Config,
         tls: &TlsConfig,
@@ -144,18 +145,18 @@ impl Hooks {
         Ok(Self { cases, told: told.into(), desk })
     }
 
-    /// These plugins may want to judge.
+    /// Registers the plugin host, whose plugins may moderate messages.
     pub(super) fn set_plugins(&self, plugins: &Plugins) {
         self.desk.set_plugins(plugins);
     }
 
-    /// Has all shards hear something.
+    /// Sends an event to every shard.
     pub(super) fn tell_shards(&self, event: impl Fn() -> Event) {
         let shards = (0..).map(ShardId).take(self.told.len());
         self.desk.answer(shards.map(|shard| (shard, event())));
     }
 
-    /// One has come, gone or changed.
+    /// Updates the chain after a plugin connected, disconnected or changed.
     pub(super) fn plugins_changed(&self) {
         self.desk.plugins_changed();
     }
@@ -166,11 +167,11 @@ impl Hooks {
         let since = Instant::now();
         let (is_changed, is_unjudged) = (false, false);
         let case = Case { shard, number, message, session, is_changed, is_unjudged, since };
-        // Nobody there: the shard waits for nobody longer than it must.
+        // If the workers are gone, the shard's timeout applies.
         let _ = self.cases.send(case);
     }
 
-    /// Has a shard hear the verdicts.
+    /// Forwards verdicts to a shard's inbox.
     pub(super) fn listen(&self, handle: &Handle, shard: ShardId) {
         let Some(told) = self.told.get(usize::from(shard.0)).cloned() else {
             return;
@@ -196,7 +197,8 @@ fn read_words(path: &Path) -> anyhow::Result<Words> {
     Ok(words)
 }
 
-/// Reads the list again when its file changes. One that is of no use is told, and the one in use stays.
+/// Reloads the word list when its file changes. A failed reload is logged and keeps the previous
+/// list.
 fn watch(path: &Path, words: &RwLock<Words>) {
     let mut seen = stamp(path);
     loop {
@@ -213,7 +215,7 @@ fn watch(path: &Path, words: &RwLock<Words>) {
 }
 
 impl Desk {
-    /// Judges until the process ends.
+    /// Moderates messages until the process exits.
     fn run(self: &Arc<Self>) {
         while let Ok(first) = self.cases.recv() {
             let mut cases = self.gather(first);
@@ -239,7 +241,7 @@ impl Desk {
         cases
     }
 
-    /// Masks what is on the list; `false`: the message is refused for it.
+    /// Masks blocked words. Returns `false` if the message was rejected instead.
     fn look_for_words(&self, words: &Words, case: &mut Case) -> bool {
         let Some(masked) = words.mask(&case.message.payload) else {
             return true;
@@ -252,7 +254,7 @@ impl Desk {
         true
     }
 
-    /// Has the back end judge.
+    /// Sends a batch to the backend and applies its verdicts.
     fn ask(self: &Arc<Self>, judge: &Judge, cases: Vec<Case>) {
         let waited = cases.iter().map(|case| case.since.elapsed()).max().unwrap_or_default();
         let left = self.patience.saturating_sub(waited);
@@ -262,7 +264,7 @@ impl Desk {
         let messages: Vec<SharedMessage> = cases.iter().map(|case| case.message.clone()).collect();
         let begun = Instant::now();
         let mut answer = judge.ask(&messages, left);
-        // A connection that was kept may have ended meanwhile.
+        // Retry once: a pooled connection may have been closed.
         if let Err(CallError::Call(ureq::Error::Io(_))) = &answer {
             let left = left.saturating_sub(begun.elapsed());
             if !left.is_zero() {
@@ -308,7 +310,8 @@ impl Desk {
         self.breaker.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The back end gives no verdict: plugins judge what may go on.
+    /// Handles a missing backend verdict: fail-open messages continue to the plugins, and the
+    /// others fail.
     fn go_without(self: &Arc<Self>, cases: Vec<Case>) {
         let may_go_on = |case: &Case| self.open.contains(case.message.channel.kind);
         let (mut open, shut): (Vec<Case>, Vec<Case>) = cases.into_iter().partition(may_go_on);
@@ -317,13 +320,13 @@ impl Desk {
         self.show(open);
     }
 
-    /// Tells shards something each.
+    /// Sends events to their shards and wakes them.
     fn answer(&self, events: impl IntoIterator<Item = (ShardId, Event)>) {
         let mut told = vec![false; self.shards.len()];
         for (shard, event) in events {
             let place = usize::from(shard.0);
             if let (Some(shard), Some(told)) = (self.shards.get(place), told.get_mut(place)) {
-                // A shard that has ended wants to know nothing.
+                // The shard may have exited.
                 *told |= shard.send(event).is_ok();
             }
         }
@@ -333,7 +336,7 @@ impl Desk {
         }
     }
 
-    /// Says it in the log, once in a while.
+    /// Logs a rate-limited warning.
     fn remind(&self, text: &str) {
         let now_ms = u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         if self.told.lock().is_ok_and(|mut told| told.reminds(text, now_ms)) {
@@ -348,7 +351,7 @@ impl Case {
         self.is_changed = true;
     }
 
-    /// What the shard hears. Who lets a message pass that was changed before passes the change.
+    /// Builds the final event for the shard. A pass preserves earlier modifications.
     fn end(&self, verdict: Verdict) -> (ShardId, Event) {
         let verdict = match verdict {
             Verdict::Pass if self.is_changed => Verdict::Change(self.message.payload.clone()),

@@ -1,21 +1,21 @@
-//! A list of words that are masked, or refused, in what clients send (docs/hooks.md#words).
+//! A word filter that masks or rejects blocked words in client messages (docs/hooks.md#words).
 
 use std::{fmt, ops::Range};
 
 use aho_corasick::{AhoCorasick, BuildError};
 use serde::de::IgnoredAny;
 
-/// Words that a list may have.
+/// Maximum entries in a word list.
 const COUNT_MAX: usize = 100_000;
 
-/// The words of a file, to be found in texts.
+/// A compiled word list.
 pub(super) struct Words {
     finder: AhoCorasick,
     /// By pattern.
     ends: Vec<Ends>,
 }
 
-/// Whether a word may go on at its ends: `*` in the file.
+/// Whether a pattern has a leading or trailing `*`, which lifts the word boundary requirement.
 #[derive(Clone, Copy)]
 struct Ends {
     is_open_before: bool,
@@ -39,7 +39,7 @@ impl fmt::Debug for Words {
 }
 
 impl Words {
-    /// Reads a list: a word or phrase a line. Empty lines, and those that begin with `#`, say nothing.
+    /// Parses a list with one word or phrase per line, skipping empty lines and `#` comments.
     pub(super) fn read(file: &[u8]) -> Result<Self, WordsError> {
         let text = std::str::from_utf8(file).map_err(|_| WordsError::Text)?;
         let text = text.trim_start_matches('\u{feff}');
@@ -64,8 +64,8 @@ impl Words {
         self.ends.len()
     }
 
-    /// A content with a star for each character of what is on the list; `None`: there is nothing of it. Of JSON the
-    /// texts are looked at, not the names of fields.
+    /// Replaces each character of a blocked word with `*`; `None` if nothing matches. In JSON, only
+    /// string values are checked, not keys.
     pub(super) fn mask(&self, payload: &[u8]) -> Option<Vec<u8>> {
         let text = std::str::from_utf8(payload).ok()?;
         if serde_json::from_str::<IgnoredAny>(text).is_err() {
@@ -114,10 +114,10 @@ impl Words {
     }
 }
 
-/// A text as it is compared: in lower case, without what nobody sees.
+/// Text normalized for matching: lower case, without invisible characters.
 struct Folded {
     text: String,
-    /// By byte: which character of the text before it comes from.
+    /// For each byte, the range of its source character in the original text.
     origins: Vec<Range<usize>>,
 }
 
@@ -131,13 +131,14 @@ impl Folded {
         folded
     }
 
-    /// What of the text before became these bytes.
+    /// Maps a byte range back to the original text.
     fn origin(&self, range: Range<usize>) -> Option<Range<usize>> {
         let last = range.end.checked_sub(1)?;
         Some(self.origins.get(range.start)?.start..self.origins.get(last)?.end)
     }
 
-    /// Whether a word may begin or end there: not between two letters, unless their script has no blanks.
+    /// Whether a position is a word boundary: not between two letters, unless their script is
+    /// written without spaces.
     fn is_edge(&self, place: usize) -> bool {
         let Some((before, after)) = self.text.split_at_checked(place) else {
             return false;
@@ -147,12 +148,12 @@ impl Folded {
     }
 }
 
-/// Joiners, marks of direction, and blanks without width.
+/// Joiners, direction marks and zero-width spaces.
 const fn is_invisible(c: char) -> bool {
     matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}'..='\u{2064}' | '\u{feff}')
 }
 
-/// Thai to Burmese, Khmer, Chinese and Japanese; and Korean, where endings follow the word.
+/// Thai to Burmese, Khmer, Chinese and Japanese; also Korean, which attaches suffixes to words.
 const fn is_unspaced(c: char) -> bool {
     matches!(
         c,
@@ -167,7 +168,7 @@ const fn is_unspaced(c: char) -> bool {
     )
 }
 
-/// Where texts stand in well-formed JSON, with their quotes, but for names of fields.
+/// The ranges of string values in well-formed JSON, including quotes and excluding keys.
 fn texts_of(json: &[u8]) -> Vec<Range<usize>> {
     let mut places = Vec::new();
     let (mut at, mut begin, mut last) = (0, None, None);
@@ -180,7 +181,7 @@ fn texts_of(json: &[u8]) -> Vec<Range<usize>> {
             }
             (_, Some(_)) => {}
             (b'"', None) => begin = Some(at),
-            // What stood before it was a name.
+            // The preceding string was a key.
             (b':', None) => last = None,
             (b' ' | b'\n' | b'\r' | b'\t', None) => {}
             (_, None) => places.extend(last.take()),

@@ -1,23 +1,23 @@
-//! What a JWT says of its client, once its signature is known to be good.
+//! Validates the claims of a JWT whose signature has been verified.
 
 use jindou_core::token::{TokenFault, TokenGrant};
 use serde_json::{Map, Value};
 
 use crate::config::Claims;
 
-/// So far may the clocks of two machines be apart, in seconds.
+/// Allowed clock skew, in seconds.
 pub(super) const LEEWAY_S: u64 = 60;
 /// The level of a master device.
 const MASTER: u8 = 1;
 
-/// Who shows it.
+/// The client that presents the token.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Client<'a> {
     pub(super) uid: &'a str,
     pub(super) device_flag: u8,
 }
 
-/// What these claims give a client.
+/// Checks the claims against the client and returns its device level and expiry.
 pub(super) fn grant(
     claims: &Map<String, Value>,
     names: &Claims,
@@ -31,7 +31,7 @@ pub(super) fn grant(
     };
     let is_of_user = match claim(&names.uid) {
         Some(Value::String(uid)) => uid == client.uid,
-        // Many back ends number their users.
+        // Many backends use numeric user IDs.
         Some(Value::Number(uid)) => uid.to_string() == client.uid,
         _ => return Err(TokenFault::Claims),
     };
@@ -52,7 +52,7 @@ pub(super) fn grant(
     Ok(TokenGrant { level, until_ms })
 }
 
-/// A time in seconds; RFC 7519 allows parts of them, which are left out.
+/// Parses a time in seconds, truncating the fraction that RFC 7519 allows.
 fn whole(value: &Value) -> Option<u64> {
     #[expect(
         clippy::cast_possible_truncation,

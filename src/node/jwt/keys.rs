@@ -1,5 +1,5 @@
-//! The keys that clients' JWTs are signed with, from PEM text or a JWKS. Each key verifies one algorithm, the one of its
-//! kind: what a token says of itself only helps to find the key.
+//! Verification keys for client JWTs, from PEM or a JWKS. Each key's type determines its algorithm;
+//! the token header is used only to select a key.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "enums of a library, which grow")]
 
@@ -14,24 +14,24 @@ use serde_json::{Map, Value};
 
 use super::claims::LEEWAY_S;
 
-/// More are left out.
+/// Further keys are ignored.
 const COUNT_MAX: usize = 100;
-/// A token that names no key is tried with so many.
+/// Keys to try for a token without a key ID.
 const TRY_COUNT_MAX: usize = 4;
-/// RFC 7518 wants no shorter ones, in bytes.
+/// Minimum key sizes in bytes, from RFC 7518.
 const RSA_SIZE_MIN: usize = 256;
 const SECRET_SIZE_MIN: usize = 32;
 /// An uncompressed point of P-256.
 const P256_SIZE: usize = 65;
 
-/// Whom tokens must come from, and be for.
+/// The required issuer and audience.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Parties {
     pub(super) issuer: Option<String>,
     pub(super) audience: Option<String>,
 }
 
-/// Why there are no keys.
+/// A failure to parse a key set.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum KeysError {
     #[error("neither public keys in PEM form nor a JWKS")]
@@ -47,7 +47,7 @@ struct Key {
     rules: Validation,
 }
 
-/// All keys that are believed.
+/// The trusted keys.
 pub(super) struct Keys(Vec<Key>);
 
 #[derive(Deserialize)]
@@ -56,7 +56,7 @@ struct Set {
 }
 
 impl Keys {
-    /// Reads keys. A secret is taken only if nobody else can have read it, too.
+    /// Parses a key set. Symmetric keys are accepted only from a private source.
     pub(super) fn read(
         text: &[u8],
         parties: &Parties,
@@ -75,7 +75,7 @@ impl Keys {
                 Ok((name, algorithm, key)) => {
                     good.push(Key { name, algorithm, key, rules: rules(algorithm, parties) });
                 }
-                // A set may have others, for other services.
+                // A set may contain keys for other services.
                 Err(fault) => why = fault,
             }
         }
@@ -86,9 +86,9 @@ impl Keys {
         self.0.len()
     }
 
-    /// The claims of a token that one of the keys has signed.
+    /// Verifies a token's signature and returns its claims.
     pub(super) fn claims_of(&self, token: &str) -> Result<Map<String, Value>, TokenFault> {
-        // `none` and other algorithms that nobody here knows can't be read.
+        // `none` and other unknown algorithms fail to parse.
         let header = decode_header(token).map_err(|_| TokenFault::Form)?;
         let may_be = |key: &&Key| {
             let is_meant = match (&key.name, &header.kid) {
@@ -97,7 +97,7 @@ impl Keys {
             };
             is_meant && key.algorithm == header.alg
         };
-        // A key has one algorithm: asking for keys anew would not help.
+        // If the key ID is known, an algorithm mismatch is final: reloading would not help.
         let is_known = self.0.iter().any(|key| key.name.is_some() && key.name == header.kid);
         let mut fault = if is_known { TokenFault::Signature } else { TokenFault::Key };
         for key in self.0.iter().filter(may_be).take(TRY_COUNT_MAX) {
@@ -125,7 +125,8 @@ fn fault_of(error: &ErrorKind) -> TokenFault {
     }
 }
 
-/// What a token must keep to beside its signature. Its expiry may have another name, and is looked at later.
+/// The checks besides the signature. Expiry is checked later, because its claim name is
+/// configurable.
 fn rules(algorithm: Algorithm, parties: &Parties) -> Validation {
     let mut rules = Validation::new(algorithm);
     rules.leeway = LEEWAY_S;
@@ -141,7 +142,7 @@ fn rules(algorithm: Algorithm, parties: &Parties) -> Validation {
     rules
 }
 
-/// The name of a key, and what it verifies; or why it is of no use.
+/// A key with its ID and algorithm, or the reason why it is unusable.
 type Found = Result<(Option<String>, Algorithm, DecodingKey), &'static str>;
 
 /// The blocks of a PEM text.
@@ -252,7 +253,7 @@ yXv+ucabZjDOW2eq63JcsV+t72BKHOuxkI2S5SmmO1aJ3Sx1RrFuetCa9TVnPLrw
         BASE64_URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// A token with this signature of its head and claims.
+    /// Builds a token from a header, claims and a signing function.
     fn token(head: &Value, claims: &Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> String {
         let signed = format!("{}.{}", code(head.to_string()), code(claims.to_string()));
         let signature = code(sign(signed.as_bytes()));
@@ -299,7 +300,7 @@ yXv+ucabZjDOW2eq63JcsV+t72BKHOuxkI2S5SmmO1aJ3Sx1RrFuetCa9TVnPLrw
         for (head, fault) in [
             (json!({"alg": "RS256", "kid": "a"}), TokenFault::Signature),
             (json!({"alg": "RS256", "kid": "b"}), TokenFault::Key),
-            // The public key is no secret to sign with, whatever the head says.
+            // Algorithm confusion: the public key must never be used as an HMAC secret.
             (json!({"alg": "HS256", "kid": "a"}), TokenFault::Signature),
             (json!({"alg": "HS256"}), TokenFault::Key),
             (json!({"alg": "none", "kid": "a"}), TokenFault::Form),
@@ -329,7 +330,7 @@ yXv+ucabZjDOW2eq63JcsV+t72BKHOuxkI2S5SmmO1aJ3Sx1RrFuetCa9TVnPLrw
             assert!(error(text).contains(why), "{}", error(text));
         }
         assert_eq!(read(&secret(32)).unwrap().count(), 1);
-        // Whoever can fetch a secret can sign with it.
+        // A secret served at a URL would let any reader forge tokens.
         let fetched = Keys::read(secret(32).as_bytes(), &Parties::default(), false);
         assert!(fetched.err().unwrap().to_string().contains("from a file"));
     }

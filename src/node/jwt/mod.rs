@@ -1,12 +1,13 @@
-//! The JWTs of clients (docs/security.md#clients-with-a-jwt). Signatures take up to 100 µs, so threads look at them, and no
-//! shard waits.
+//! Verifies client JWTs (docs/security.md#clients-with-a-jwt). A signature check takes up to 100
+//! µs, so it runs on worker threads.
 //!
 //! ```text
-//! shard ──Effect::CheckToken──► queue ──► thread ── knows the key ──┐
-//!   ◄──Event::TokenChecked── queue per shard ◄──────────────────────┤
-//!                                            └─► queue ──► keeper ──┘ reads the keys again
+//! shard ──effect──► queue ──► worker ── known key ───────┐
+//!                               └─► queue ──► refresher ─┤ reloads the keys
+//!   ◄──result── queue per shard ◄────────────────────────┘
 //! ```
-//! Both queues are bounded: when one is full, nobody can say now whether a token is good, and its client comes again.
+//! Both input queues are bounded. When one is full, the token is reported as unchecked and the
+//! client retries.
 
 mod claims;
 mod keys;
@@ -37,16 +38,17 @@ use self::{
 use super::Running;
 use crate::config::{Claims, ClientJwt};
 
-/// Tokens that wait for a thread: what one thread does in the time that a client waits, many times over.
+/// Maximum tokens queued for the workers; a worker clears these well within the authentication
+/// timeout.
 const WAITING_COUNT_MAX: usize = 4_096;
-/// Tokens that wait for new keys.
+/// Maximum tokens waiting for a key refresh.
 const ASKING_COUNT_MAX: usize = 1_024;
-/// A shard takes in clients at about the pace at which half a thread checks their tokens.
+/// One worker verifies tokens about as fast as two shards accept clients.
 const SHARDS_PER_THREAD: u16 = 2;
 
 type Outcome = Result<TokenGrant, TokenFault>;
 
-/// The shards' way to the threads. Cheap to clone.
+/// The shards' handle to the JWT workers. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Jwts {
     waiting: flume::Sender<TokenCheck>,
@@ -55,10 +57,10 @@ pub(super) struct Jwts {
     answers: Arc<[flume::Receiver<(ConnId, Outcome)>]>,
 }
 
-/// What the threads share.
+/// State shared by the workers.
 #[derive(Clone)]
 struct Desk {
-    /// `None`: they have not been read yet.
+    /// `None` until the first successful load.
     keys: Arc<RwLock<Option<Arc<Keys>>>>,
     names: Arc<Claims>,
     shards: Arc<[flume::Sender<(ConnId, Outcome)>]>,
@@ -66,7 +68,7 @@ struct Desk {
 }
 
 impl Desk {
-    /// Whether a token is good, by the keys that are known.
+    /// Validates a token against the loaded keys.
     fn judge(&self, check: &TokenCheck) -> Outcome {
         let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner).clone();
         let claims = keys.ok_or(TokenFault::Unchecked)?.claims_of(&check.token)?;
@@ -78,14 +80,14 @@ impl Desk {
 
     fn answer(&self, conn: ConnId, outcome: Outcome) {
         let shard = usize::from(conn.shard().0);
-        // A shard that has ended wants to know nothing.
+        // The shard may have exited.
         let is_heard = self.shards.get(shard).is_some_and(|to| to.send((conn, outcome)).is_ok());
         if is_heard && let Some(waker) = self.running.get().and_then(|on| on.wakers.get(shard)) {
             waker.wake();
         }
     }
 
-    /// Reads the keys again. Those in force stay if there are no others.
+    /// Reloads the keys, keeping the current ones on failure.
     fn renew(&self, source: &mut Source) {
         let was_away = source.is_away;
         match source.read() {
@@ -106,10 +108,10 @@ impl Desk {
 }
 
 impl Jwts {
-    /// Starts the threads, if clients may show a JWT.
+    /// Spawns the workers if client JWTs are configured.
     ///
     /// # Errors
-    /// The file of the keys is of no use, or the system gives no threads.
+    /// The key file is invalid, or a thread cannot be spawned.
     pub(super) fn start(
         settings: Option<&ClientJwt>,
         tls: TlsConfig,
@@ -156,7 +158,7 @@ impl Jwts {
         }
     }
 
-    /// Has a shard hear the answers.
+    /// Forwards results to a shard's inbox.
     pub(super) fn listen(&self, handle: &Handle, shard: usize) {
         let Some(answers) = self.answers.get(shard).cloned() else {
             return;
@@ -171,7 +173,7 @@ impl Jwts {
 }
 
 impl Desk {
-    /// Answers, or leaves it to the keeper if new keys may help.
+    /// Validates a token, or defers it to the refresher if its key is unknown.
     fn check(&self, check: TokenCheck, asking: &flume::Sender<TokenCheck>) {
         let outcome = self.judge(&check);
         if !matches!(outcome, Err(TokenFault::Key | TokenFault::Unchecked)) {
@@ -182,7 +184,7 @@ impl Desk {
         }
     }
 
-    /// Keeps the keys new, and looks once more at tokens whose key was not known.
+    /// Refreshes the keys periodically and retries tokens with unknown keys.
     fn keep(&self, mut source: Source, asked: &flume::Receiver<TokenCheck>) {
         loop {
             match asked.recv_timeout(source.rest()) {
@@ -201,7 +203,7 @@ impl Desk {
             self.renew(source);
             outcome = self.judge(check);
         }
-        // Whoever could tell does not answer.
+        // The key source is unavailable, so the token cannot be declared invalid.
         if is_unknown(&outcome) && source.is_away {
             outcome = Err(TokenFault::Unchecked);
         }

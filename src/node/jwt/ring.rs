@@ -1,4 +1,4 @@
-//! What `jsonwebtoken` verifies signatures with: ring, which TLS has brought along. Nothing is signed here.
+//! A verify-only `jsonwebtoken` crypto provider based on ring, which TLS already requires.
 
 use jsonwebtoken::{
     Algorithm, DecodingKey, DecodingKeyKind,
@@ -21,7 +21,7 @@ static RING: CryptoProvider = CryptoProvider {
     key_utils: KeyUtils::new_unimplemented(),
 };
 
-/// Has the library use it.
+/// Installs the provider as the process default.
 pub(super) fn install() {
     // Once per process.
     let _ = RING.install_default();
@@ -34,7 +34,7 @@ fn verifier(algorithm: &Algorithm, key: &DecodingKey) -> Result<Box<dyn JwtVerif
     Ok(Box::new(Signed { algorithm: *algorithm, key: key.clone() }))
 }
 
-/// Whether something was signed with the other half of a key.
+/// Verifies signatures with one key and algorithm.
 struct Signed {
     algorithm: Algorithm,
     key: DecodingKey,

@@ -1,4 +1,4 @@
-//! Where the keys of clients' JWTs come from: a file, or the address of a JWKS.
+//! Loads and refreshes client JWT keys from a file or a JWKS URL.
 
 use std::{
     fs,
@@ -14,15 +14,15 @@ use super::{
 };
 use crate::{config::KeySource, trust};
 
-/// How often an address is asked though nobody misses a key.
+/// Interval between periodic JWKS fetches.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
-/// How soon it is asked again for keys that tokens name.
+/// Minimum interval between reloads triggered by unknown keys.
 const ASK_PAUSE: Duration = Duration::from_secs(10);
-/// A client that waits for a key has 4 s in all.
+/// Must fit within the client's 4 s authentication timeout.
 const CALL_MAX: Duration = Duration::from_secs(3);
 const SIZE_MAX: u64 = 256 << 10;
 
-/// Why there are no new keys. Says nothing of the address, which may hold a password.
+/// A failure to load keys. Never includes the URL, which may contain a password.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SourceError {
     #[error("{0}")]
@@ -39,11 +39,11 @@ pub(super) struct Source {
     place: Place,
     parties: Parties,
     backoff: Backoff,
-    /// When it is read though nobody asks.
+    /// Time of the next periodic reload.
     due: Instant,
-    /// When it was read last because a token named an unknown key.
+    /// Time of the last reload triggered by an unknown key.
     asked: Option<Instant>,
-    /// It could not be read the last time.
+    /// Whether the last load failed.
     pub(super) is_away: bool,
 }
 
@@ -64,17 +64,17 @@ impl Source {
         Self { place, parties, backoff, due, asked: None, is_away: false }
     }
 
-    /// Whether it is there at each start, and a node without it does not run.
+    /// Whether the source is a file, which must be readable at startup.
     pub(super) fn is_file(&self) -> bool {
         matches!(self.place, Place::File { .. })
     }
 
-    /// How long until it is to be looked at.
+    /// Time until the next periodic reload.
     pub(super) fn rest(&self) -> Duration {
         self.due.saturating_duration_since(Instant::now())
     }
 
-    /// What is there now, if it may have changed.
+    /// Loads the keys; `None` if the file is unchanged.
     pub(super) fn read(&mut self) -> Result<Option<Keys>, SourceError> {
         let read = match &mut self.place {
             Place::File { path, seen } => {
@@ -106,8 +106,7 @@ impl Source {
         keys
     }
 
-    /// Whether it may be read once more because a token names a key that is not known. Whoever makes up names has it
-    /// read no more often than that.
+    /// Rate-limits reloads for unknown keys, so that forged key IDs cannot flood the source.
     pub(super) fn may_ask(&mut self) -> bool {
         let is_long_ago = self.asked.is_none_or(|asked| asked.elapsed() >= ASK_PAUSE);
         if is_long_ago {
@@ -117,7 +116,7 @@ impl Source {
     }
 }
 
-/// Whoever answers at another address is not asked.
+/// Fetches the JWKS without following redirects.
 fn fetch(agent: &Agent, url: &str) -> Result<Vec<u8>, SourceError> {
     let request = agent.get(url).header("Accept", "application/json, application/jwk-set+json");
     let mut response = request.config().max_redirects(0).build().call()?;

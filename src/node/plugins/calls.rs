@@ -1,4 +1,5 @@
-//! What plugins ask of the server (docs/plugins.md#asking): done on a shard, as a back end's requests are.
+//! The server API for plugins (docs/plugins.md#asking). Requests run on a shard, like backend
+//! requests.
 
 use std::{
     cell::Cell,
@@ -32,34 +33,34 @@ use crate::plugins::{
     },
 };
 
-/// Messages of a channel in one answer.
+/// Maximum messages per channel in a response.
 const MESSAGES_MAX: u32 = 1_000;
 const MESSAGES_DEFAULT: u32 = 100;
-/// With so much in an answer the channels that are left get one message each.
+/// Once a response reaches this size, each remaining channel gets one message.
 const MESSAGES_SIZE_MAX: usize = 1 << 20;
 const CHANNELS_AT_ONCE: usize = 16;
-/// Streams that a plugin has open.
+/// Maximum open streams per plugin.
 const STREAMS_MAX: usize = 10_000;
 const NOT_OPEN: &str = "no such stream is open";
-/// How often it is tried to end a stream whose plugin is gone: its slot may have no leader for a moment.
+/// Attempts to abort a disconnected plugin's stream; its Raft group may be briefly leaderless.
 const END_TRIES: u32 = 10;
 const END_PAUSE: Duration = Duration::from_secs(1);
-/// Has another plugin answer, and how long it has.
+/// Path and timeout for forwarding an HTTP request to another plugin.
 pub(super) const FORWARD: &str = "/plugin/httpForward";
 const FORWARD_MAX: Duration = Duration::from_secs(5);
 
-/// The streams that plugins have open, by plugin and their own number: who closes one names nothing else.
+/// Open streams by plugin ID and stream number; a close request carries only the number.
 #[derive(Clone, Default)]
 pub(super) struct Streams(Arc<Mutex<BTreeMap<String, BTreeMap<String, Stream>>>>);
 
 #[derive(Clone)]
 struct Stream {
     place: Place,
-    /// Who writes it.
+    /// The plugin that writes the stream.
     caller: Caller,
 }
 
-/// Where a stream is.
+/// The channel and sender of a stream.
 #[derive(Clone)]
 struct Place {
     channel_id: String,
@@ -84,7 +85,7 @@ impl Streams {
         self.lock().get_mut(no)?.remove(stream_no)
     }
 
-    /// Ends those whose plugins are gone: readers would wait for ever.
+    /// Aborts the streams of disconnected plugins, whose readers would otherwise wait forever.
     pub(super) fn end_left(&self, errands: &Errands) {
         let mut left = Vec::new();
         self.lock().retain(|_, open| {
@@ -99,7 +100,7 @@ impl Streams {
     }
 }
 
-/// Tells readers that nobody writes it any more.
+/// Finishes a stream with an error event.
 async fn give_up_stream(api: &Api, stream_no: &str, stream: &Stream) {
     let error = ("stream.error", json!({"error": "the plugin has ended"}));
     for (kind, payload) in [error, ("stream.finish", json!({}))] {
@@ -124,7 +125,7 @@ fn read<T: Message + Default>(body: Bytes) -> Result<T, AskError> {
     T::decode(body).map_err(failed)
 }
 
-/// Does what a plugin asks.
+/// Dispatches a plugin request.
 pub(super) async fn serve(
     api: &Api,
     (streams, sight): (&Streams, &Sight),
@@ -156,7 +157,7 @@ pub(super) async fn serve(
     Ok(answer.into())
 }
 
-/// What a route of the API answers, or why it refuses.
+/// Invokes an API route in-process and returns its JSON response.
 async fn ask(api: &Api, path: &str, body: &Value) -> Result<Value, AskError> {
     let response = api.answer_inside(path, body.to_string().into()).await;
     let said: Value = serde_json::from_slice(&response.body).unwrap_or_default();
@@ -167,7 +168,7 @@ async fn ask(api: &Api, path: &str, body: &Value) -> Result<Value, AskError> {
     Err(why.map_or_else(|| failed(response.status), failed))
 }
 
-/// Sends a message; its id and client number.
+/// Sends a message and returns its ID and `client_msg_no`.
 async fn send(api: &Api, sent: SendReq, is_stream: bool) -> Result<(i64, String), AskError> {
     let Header { no_persist, red_dot, sync_once } = sent.header.unwrap_or_default();
     let body = json!({
@@ -185,8 +186,9 @@ async fn send(api: &Api, sent: SendReq, is_stream: bool) -> Result<(i64, String)
     Ok((data["message_id"].as_i64().unwrap_or(0), number.to_owned()))
 }
 
-/// The messages of channels from a place on. v2's search plugin names a channel once for each message that it has heard of:
-/// it is answered once. Who gets fewer than `limit` has all, so that comes back as what counted.
+/// Reads messages from several channels. Duplicates are merged, because v2's search plugin lists a
+/// channel once per notification. Plugins treat fewer than `limit` messages as the end, so the
+/// response carries the effective limit.
 async fn messages(api: &Api, asked: MessagesReq) -> Result<MessagesResp, AskError> {
     let mut seen = BTreeSet::new();
     let mut channels = asked.channels;
@@ -198,7 +200,7 @@ async fn messages(api: &Api, asked: MessagesReq) -> Result<MessagesResp, AskErro
     Ok(MessagesResp { channels })
 }
 
-/// `size`: what others of the same answer take.
+/// `size` accumulates the payload bytes of the whole response.
 async fn messages_of(
     api: &Api,
     channel: ChannelMessages,
@@ -248,7 +250,7 @@ async fn conversations(api: &Api, asked: ConversationsReq) -> Result<Conversatio
     Ok(ConversationsResp { channels: said.as_array().into_iter().flatten().map(channel).collect() })
 }
 
-/// Has a plugin answer an HTTP request, of any node; without a number the one that asks.
+/// Forwards an HTTP request to a plugin on any node; the default target is the calling plugin.
 async fn forward(api: &Api, own: &str, asked: ForwardReq) -> Result<HttpResponse, AskError> {
     let request = asked.request.ok_or_else(|| failed("there is no request"))?;
     let mut headers = HeaderMap::new();
@@ -266,7 +268,7 @@ async fn forward(api: &Api, own: &str, asked: ForwardReq) -> Result<HttpResponse
         patience: FORWARD_MAX,
     };
     let no = if asked.plugin_no.is_empty() { own } else { &asked.plugin_no };
-    // -1 means all nodes, and v2 asks this one then.
+    // -1 means all nodes, which v2 treats as the local node.
     let node = NodeId(u64::try_from(asked.to_node_id).unwrap_or(0));
     match api.call_plugin_of(node, no.to_owned(), call).await {
         Ok((status, headers, body)) => {
@@ -279,7 +281,7 @@ async fn forward(api: &Api, own: &str, asked: ForwardReq) -> Result<HttpResponse
     }
 }
 
-/// A message that grows: its client number names the stream.
+/// Opens a stream, identified by its message's `client_msg_no`.
 async fn open_stream(
     api: &Api,
     streams: &Streams,
@@ -296,7 +298,7 @@ async fn open_stream(
     let (_, stream_no) = send(api, sent, true).await?;
     let stream = Stream { place, caller: caller.clone() };
     streams.lock().entry(caller.no.clone()).or_default().insert(stream_no.clone(), stream);
-    // It may have gone before anybody knew of this one.
+    // The plugin may have disconnected before the stream was registered.
     if caller.is_gone()
         && let Some(stream) = streams.take(&caller.no, &stream_no)
     {
@@ -321,7 +323,7 @@ async fn write_stream(
     Ok(StreamWritten { message_id: 0, client_msg_no: written.stream_no })
 }
 
-/// v2's plugins write each piece as a text message of its own.
+/// Extracts a delta; v2 plugins wrap each one in a text message.
 fn words(payload: &[u8]) -> String {
     let message = serde_json::from_slice::<Value>(payload).ok();
     let content = message.as_ref().and_then(|message| message["content"].as_str());
@@ -338,7 +340,8 @@ async fn close_stream(
     for kind in ["stream.close", "stream.finish"] {
         append(api, &asked.stream_no, &place, (kind, json!({}))).await?;
     }
-    // Only now: should one of them fail, the plugin asks again, or leaves it open when it goes.
+    // Remove it last: after a failure, the plugin can retry, or the stream is aborted when it
+    // disconnects.
     streams.take(&caller.no, &asked.stream_no);
     Ok(())
 }
@@ -373,7 +376,7 @@ impl From<&jindou_core::message::Message> for Stored {
     }
 }
 
-/// What plugins hear of a message: a batch of one.
+/// Encodes a message for plugins as a batch of one.
 pub(super) fn batch_of(message: &SharedMessage) -> Vec<u8> {
     MessageBatch { messages: vec![Stored::from(&**message)] }.encode_to_vec()
 }

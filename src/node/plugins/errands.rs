@@ -1,4 +1,5 @@
-//! What shards do for threads beside them: what plugins ask in turn, a few things at once, so that clients hardly notice.
+//! Schedules tasks from plugin threads on the shards. Plugin requests are throttled to protect
+//! client latency.
 
 use std::{
     cell::{Cell, RefCell},
@@ -20,34 +21,35 @@ use jindou_net::{Handle, LocalBoxFuture};
 
 use crate::node::Running;
 
-/// What plugins ask that a shard does at once.
+/// Concurrent plugin requests per shard.
 const AT_ONCE: usize = 4;
-/// It has one part in so many of a shard's time: clients would wait for the processor beside a shard that never sleeps.
+/// Plugins get at most 1/N of a shard's time; a shard that never sleeps would make clients wait for
+/// the CPU.
 const PARTS: u32 = 4;
-/// What it may take at once.
+/// The burst allowance.
 const PIECE: Duration = Duration::from_micros(500);
 
-/// Something that a shard does.
+/// A task to run on a shard.
 type Errand = Box<dyn FnOnce(Rc<Api>) -> LocalBoxFuture<()> + Send>;
 
 enum Given {
-    /// By the node itself: nobody else's errands hold it up.
+    /// Submitted by the node; not throttled.
     Own(Errand),
-    /// By a plugin.
+    /// Submitted by a plugin.
     Asked(Errand),
 }
 
-/// What plugins ask of a shard.
+/// One shard's throttled queue of plugin requests.
 struct Asked {
     waiting: RefCell<VecDeque<Errand>>,
-    /// How much is done at this moment.
+    /// The number of running tasks.
     busy: Cell<usize>,
-    /// When others have had their parts.
+    /// When the time used so far is back within the plugins' share.
     even_at: Cell<Instant>,
 }
 
 impl Asked {
-    /// Does it after what waits already.
+    /// Enqueues a task in FIFO order.
     fn take(self: &Rc<Self>, errand: Errand, api: Rc<Api>) {
         self.waiting.borrow_mut().push_back(errand);
         if self.busy.get() == AT_ONCE {
@@ -58,7 +60,7 @@ impl Asked {
         drop(Runtime::spawn(async move {
             while let Some(errand) = this.next() {
                 this.spend(errand(api.clone())).await;
-                // Clients have a turn after each, whoever does it.
+                // Yield one turn per running task, so that clients get a turn after each request.
                 for _ in 0..this.busy.get() {
                     api.node().pause().await;
                 }
@@ -71,7 +73,7 @@ impl Asked {
         self.waiting.borrow_mut().pop_front()
     }
 
-    /// Does an errand when there is time for it.
+    /// Runs a task once the time share allows it, and charges its run time.
     async fn spend(&self, errand: impl Future<Output = ()>) {
         while let Some(early) = self.even_at.get().checked_duration_since(Instant::now() + PIECE) {
             Runtime::sleep(early).await;
@@ -87,7 +89,7 @@ impl Asked {
     }
 }
 
-/// The way to the shards. Cheap to clone.
+/// Submits tasks to the shards round-robin. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::node) struct Errands {
     shards: Arc<[(flume::Sender<Given>, flume::Receiver<Given>)]>,
@@ -101,7 +103,7 @@ impl Errands {
         Self { shards, next: Arc::default(), running: running.clone() }
     }
 
-    /// Has a shard do its part.
+    /// Makes a shard run its tasks.
     pub(in crate::node) fn listen(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
         let Some((_, given)) = self.shards.get(usize::from(shard.0)).cloned() else {
             return;
@@ -120,12 +122,12 @@ impl Errands {
         });
     }
 
-    /// Has the next shard do something for the node. One that stops may leave it undone.
+    /// Submits an internal task. A stopping shard may drop it.
     pub(super) fn send(&self, errand: impl FnOnce(Rc<Api>) -> LocalBoxFuture<()> + Send + 'static) {
         self.give(Given::Own(Box::new(errand)));
     }
 
-    /// The same for a plugin, when there is time.
+    /// Submits a plugin request, subject to throttling.
     pub(super) fn serve(
         &self,
         errand: impl FnOnce(Rc<Api>) -> LocalBoxFuture<()> + Send + 'static,

@@ -1,9 +1,10 @@
-//! Plugins hear of messages (docs/plugins.md#hearing): of those that were stored, and of those for users who are bound to
-//! them and away.
+//! Feeds stored messages, and messages for offline users bound to a plugin, to plugins
+//! (docs/plugins.md#hearing).
 //!
-//! Both come as the events of webhooks do, from rows of the slot that go when everybody has taken them
-//! ([`crate::node::webhook`]). Here they are taken as soon as they stand in the mailboxes of the plugins that want them
-//! ([`Post`]): a plugin holds up no slot and no receiver of webhooks. One thread for each kind.
+//! Both arrive as webhook events, whose rows are deleted once all consumers acknowledge them
+//! ([`crate::integrations::webhook`]). The feed acknowledges an event as soon as it is in the
+//! subscribed plugins' disk queues ([`PluginDelivery`]), so a plugin blocks neither a Raft group
+//! nor the webhook receiver. Each kind has one thread.
 
 use std::{
     collections::HashMap,
@@ -28,34 +29,34 @@ use crate::{
     plugins::{Kind, Plugins, Post, messages::RecvPacket},
 };
 
-/// Messages that are written at once, and their payloads.
+/// Maximum messages and payload bytes per write.
 const BATCH_COUNT_MAX: usize = 1_000;
 const BATCH_SIZE_MAX: usize = 4 << 20;
-/// How long it is remembered who is bound to whom.
+/// Cache lifetime of the user-to-plugin bindings.
 const BINDINGS_MAX_AGE: Duration = Duration::from_secs(1);
-/// How long the cluster may take to say so.
+/// Timeout for fetching the bindings.
 const BINDINGS_MAX: Duration = Duration::from_secs(5);
 
-/// The way to the threads.
+/// The handle to the feed threads.
 pub(in crate::node) struct Feed {
     stored: flume::Sender<Dispatch>,
     away: flume::Sender<Dispatch>,
-    /// Limits the bytes of queued events without a row. Each slot's window limits the others.
+    /// Limits the bytes of queued events without a row. Each Raft group's window limits the others.
     unstored: Arc<Unkept>,
     post: Post,
     plugins: Plugins,
-    /// What plugins want to hear of: bits of [`tell`].
+    /// The event kinds that plugins subscribe to, as [`tell`] bits.
     tells: AtomicU8,
 }
 
 impl Feed {
-    /// Starts the threads, which wait until a plugin wants to hear something.
+    /// Spawns the threads, which stay idle until a plugin subscribes.
     pub(super) fn start(
         plugins: &Plugins,
         webhooks: &Webhooks,
         errands: Errands,
     ) -> std::io::Result<Self> {
-        // A slot has few under way.
+        // Each Raft group limits its in-flight events.
         let (stored, stored_queue) = flume::unbounded::<Dispatch>();
         let (away, away_queue) = flume::unbounded::<Dispatch>();
         let unstored = Arc::<Unkept>::default();
@@ -90,7 +91,7 @@ impl Feed {
         Ok(Self { stored, away, unstored, post, plugins: plugins.clone(), tells: AtomicU8::new(0) })
     }
 
-    /// Plugins have come, gone or changed. Gives what they want to hear of from now on.
+    /// Recomputes and returns the subscriptions after a plugin change.
     pub(super) fn follow(&self) -> u8 {
         self.post.follow();
         let wants = |kind: Kind| !self.plugins.expected(kind.method()).is_empty();
@@ -100,7 +101,7 @@ impl Feed {
         tells
     }
 
-    /// Whether a plugin is to hear of this.
+    /// Whether any plugin subscribes to this event.
     pub(in crate::node) fn wants(&self, event: &WebhookEvent) -> bool {
         let bit = match event {
             WebhookEvent::Stored(_) => tell::STORED,
@@ -110,7 +111,7 @@ impl Feed {
         self.tells.load(Ordering::Relaxed) & bit != 0
     }
 
-    /// Passes it on; `false`: too much waits.
+    /// Enqueues an event; `false` if the queue is full.
     pub(in crate::node) fn push(&self, event: Dispatch) -> bool {
         let queue =
             if matches!(event.what, WebhookEvent::Stored(_)) { &self.stored } else { &self.away };
@@ -122,7 +123,7 @@ impl Feed {
     }
 }
 
-/// What has come meanwhile goes with it.
+/// Batches `first` with the events already queued.
 fn gather(first: Dispatch, queue: &flume::Receiver<Dispatch>) -> Vec<Dispatch> {
     let size_of = |event: &Dispatch| stored(event).map_or(0, |message| message.payload.len());
     let mut size = size_of(&first);
@@ -149,7 +150,7 @@ fn keep_stored(plugins: &Plugins, post: &Post, events: &[Dispatch]) {
     }
 }
 
-/// Has the plugin of a user answer: that with the highest priority.
+/// Enqueues the message for the user's highest-priority plugin.
 fn keep_received(
     plugins: &Plugins,
     post: &Post,
@@ -173,7 +174,7 @@ fn keep_received(
     post.keep(Kind::Received, no, &[packet.encode_to_vec()]);
 }
 
-/// Which users belong to which plugins, as group 0 had it a moment ago.
+/// A cache of the user-to-plugin bindings in the metadata group.
 struct Bindings {
     errands: Errands,
     by_uid: HashMap<String, Vec<String>>,
@@ -187,11 +188,11 @@ impl Bindings {
             let (answer, answered) = flume::bounded(1);
             self.errands.send(move |api| {
                 Box::pin(async move {
-                    // Somebody waits for it below.
+                    // The receiver below may have timed out.
                     let _ = answer.send(api.plugin_users().await);
                 })
             });
-            // Without an answer it is as before.
+            // Keep the cached bindings on failure.
             if let Ok(Ok(all)) = answered.recv_timeout(BINDINGS_MAX) {
                 self.by_uid.clear();
                 for (uid, no) in all {

@@ -1,5 +1,5 @@
-//! Plugins that managers bring (docs/plugins.md#installing): a thread writes what a request brings while it comes, so
-//! that no shard waits for a disk, and no more of it is in memory than a few pieces.
+//! Plugin uploads from the manager (docs/plugins.md#installing). A thread streams the request body
+//! to disk, so shards never block on I/O and only a few chunks are in memory.
 
 use std::{thread, time::Duration};
 
@@ -14,13 +14,13 @@ use sha2::{Digest as _, Sha256};
 use super::Host;
 use crate::plugins::upload::{UploadError, Uploads};
 
-/// Pieces that wait for the disk.
+/// Maximum chunks queued for the writer.
 const WAITING_MAX: usize = 4;
-/// How long a file may take to come.
+/// Timeout for receiving a whole file.
 const UPLOAD_MAX: Duration = Duration::from_secs(900);
 
 impl Host {
-    /// Writes the file that a request brings.
+    /// Streams an uploaded file to disk.
     pub(in crate::node) async fn take_in(
         &self,
         id: u64,
@@ -43,7 +43,7 @@ impl Host {
         writing.map_err(|error| error.to_string())?;
         let taken = Runtime::timeout(UPLOAD_MAX, async {
             while let Some(piece) = body.next_piece().await.map_err(|error| error.to_string())? {
-                // The thread has given up, and says why.
+                // The writer failed; its error is read below.
                 if pieces.send_async(Some(piece)).await.is_err() {
                     return Ok(());
                 }
@@ -58,7 +58,7 @@ impl Host {
         written.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
-    /// Takes a step with a file, on a thread of its own: disks may be slow.
+    /// Performs an installation step on a separate thread, since disk I/O may block.
     pub(in crate::node) async fn install(self, step: InstallStep) -> Result<(), String> {
         self.beside(move |uploads| match step {
             InstallStep::Put { id, file, offset, content } => {
@@ -74,7 +74,7 @@ impl Host {
         .await
     }
 
-    /// A piece of a file, for another node.
+    /// Reads a chunk of an upload for another node.
     pub(in crate::node) async fn uploaded(self, id: u64, offset: u64) -> Result<String, String> {
         self.beside(move |uploads| Ok(BASE64_STANDARD.encode(uploads.read(id, offset)?))).await
     }
@@ -85,7 +85,7 @@ impl Host {
     ) -> Result<T, String> {
         let (answer, answered) = flume::bounded(1);
         let working = thread::Builder::new().name("plugin-install".into()).spawn(move || {
-            // Who asked may be gone.
+            // The request may have been cancelled.
             let _ = answer.send(work(&self.uploads).map_err(|error| error.to_string()));
         });
         working.map_err(|error| error.to_string())?;
@@ -93,7 +93,7 @@ impl Host {
     }
 }
 
-/// Writes pieces until the last one has come, which is `None`.
+/// Writes chunks until `None` marks the end.
 fn write(
     uploads: &Uploads,
     id: u64,

@@ -1,4 +1,4 @@
-//! What plugins see of the cluster: who is in it, and who leads which channels.
+//! Cluster topology for plugins: the members and channel leaders.
 
 use std::{
     collections::BTreeMap,
@@ -14,16 +14,16 @@ use crate::plugins::{
     messages::{BelongNodeReq, BelongNodeResp, BelongNodes, Channel, ClusterConfig, Node, Slot},
 };
 
-/// All plugins are told the same for so long: a look asks every shard of every node.
+/// Cache lifetime. A refresh queries every shard of every node.
 const FRESH: Duration = Duration::from_millis(500);
 
-/// What was seen, and when.
+/// A cluster view and its fetch time.
 struct Look {
     at: Instant,
     view: Arc<ClusterView>,
 }
 
-/// The last look. Cheap to clone.
+/// The cached cluster view. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Sight(Arc<Mutex<Option<Look>>>);
 
@@ -60,7 +60,7 @@ impl Sight {
         Ok(ClusterConfig { slots, nodes: view.nodes.iter().map(node).collect() })
     }
 
-    /// Which node leads which of the channels.
+    /// Groups channels by their leader node.
     pub(super) async fn belonging(
         &self,
         api: &Api,

@@ -1,4 +1,4 @@
-//! msg.notify and user.onlinestatus: one call at a time, in order, with what has gathered
+//! Delivers msg.notify and user.onlinestatus in ordered batches, one request at a time
 //! (docs/http-api.md#delivery).
 
 use std::{
@@ -15,45 +15,45 @@ use super::{
     retry::{Aside, Backoff},
 };
 
-/// Payload of one call, about: as JSON it fits the 4 MiB that receivers of gRPC take.
+/// Approximate payload bytes per request, so that the JSON fits gRPC's default 4 MiB limit.
 const BODY_SIZE_MAX: usize = 2 << 20;
-/// So many refused events in a row show that the receiver wants none. Of a later batch as many go alone: one may be
-/// wanted.
+/// After this many consecutive rejections, the receiver is assumed to reject the event type. This
+/// many events of each later batch are still probed individually.
 const FEW: usize = 8;
 
-/// One thread.
+/// The worker for one event queue.
 pub(super) struct Batches {
     pub(super) event: &'static str,
     pub(super) queue: flume::Receiver<Dispatch>,
     pub(super) post: Box<dyn Post>,
     pub(super) desk: Desk,
-    /// Events of one call.
+    /// Maximum events per request.
     pub(super) count_max: usize,
-    /// How long they gather.
+    /// The batching interval.
     pub(super) interval: Duration,
     pub(super) wish: Wish,
 }
 
-/// Whether the receiver wants this kind of event, as far as its answers say.
+/// Infers from responses whether the receiver accepts this event type.
 #[derive(Debug, Default)]
 pub(super) struct Wish {
-    /// Since it has refused them: the last call by then, of any kind.
+    /// The latest request number, of any event type, at the first rejection.
     refused_at: Option<u64>,
-    /// Between two refusals it has taken a call that began after the first.
+    /// A request started after the first rejection succeeded before a later one.
     takes_others: bool,
-    /// Events that were given up as unwanted since it has taken one.
+    /// Events dropped as unsupported since the last success.
     unwanted: usize,
 }
 
 impl Wish {
-    /// It wants none: more of them are tried once.
+    /// Whether the event type appears unsupported, so that events get only one attempt.
     fn is_none(&self) -> bool {
         self.unwanted >= FEW
     }
 }
 
 impl Batches {
-    /// Posts until the process ends.
+    /// Delivers events until the process exits.
     pub(super) fn run(mut self) {
         let mut aside = Vec::new();
         loop {
@@ -85,10 +85,10 @@ impl Batches {
         batch
     }
 
-    /// Posts a batch until it is taken, or all but what the receiver refuses.
+    /// Retries a batch until every event is delivered, deferred or dropped.
     fn tell(&mut self, batch: Vec<Dispatch>, aside: &mut Vec<Aside>) {
         if self.wish.unwanted == 0 {
-            // What it took before says nothing of an outage that begins now.
+            // Earlier successes say nothing about an outage that starts now.
             self.wish = Wish::default();
         }
         self.tell_part(batch, Instant::now(), aside);
@@ -112,7 +112,7 @@ impl Batches {
                     self.tell_part(batch, begun, aside);
                     return self.tell_part(later, begun, aside);
                 }
-                // It does not shrink.
+                // A single event cannot be split.
                 CallError::TooLarge(_) => self.desk.tries_max,
                 CallError::Late(_)
                 | CallError::Cut(_)
@@ -134,8 +134,8 @@ impl Batches {
         }
     }
 
-    /// Posts each alone, or the first few, and leaves what is refused. Gives back what is to be told when the
-    /// receiver is there again.
+    /// Sends the events, or the first few, individually, and defers or drops rejected ones. Returns
+    /// those to retry once the receiver is available.
     fn tell_apart(
         &mut self,
         batch: Vec<Dispatch>,
@@ -165,14 +165,14 @@ impl Batches {
             }
         }
         if !left.is_empty() && !is_any_taken {
-            // It was about to go: that says nothing of what it has refused.
+            // The receiver was shutting down, so its rejections are inconclusive.
             refused.append(&mut left);
             return refused;
         }
         if refused.is_empty() {
             return left;
         }
-        // Of who is online, old news would follow new ones.
+        // Status events are never deferred: stale ones would arrive after newer ones.
         if self.event == STATUS || (!is_any_taken && is_unwanted && self.wish.takes_others) {
             if !is_any_taken {
                 self.wish.unwanted += refused.len();
@@ -184,7 +184,7 @@ impl Batches {
         left
     }
 
-    /// Whether the error is what such events always get.
+    /// Whether the error confirms that the receiver rejects this event type.
     pub(super) fn is_unwanted(&self, error: &CallError) -> bool {
         let is_sure = match error {
             CallError::Away(_) | CallError::Cut(_) => false,
@@ -221,7 +221,7 @@ fn size_of(dispatch: &Dispatch) -> usize {
     }
 }
 
-/// All of a batch are of one kind: each kind has a queue of its own.
+/// Encodes a batch. All its events have the same type, because each type has its own queue.
 fn body_of(batch: &[Dispatch]) -> Bytes {
     let mut messages = Vec::new();
     let mut items = Vec::new();
@@ -307,13 +307,13 @@ mod tests {
         }
     }
 
-    /// The receiver takes another event.
+    /// Simulates a successful delivery of another event type.
     fn push(desk: &Desk) {
         let _ = desk.call(&mut Answers(|_: &Bytes| Ok(())), OFFLINE, &Bytes::new());
     }
 
-    /// What becomes of messages that the receiver does not want, while `during` happens in each call:
-    /// those that wait aside, and how many are given up.
+    /// Rejects all messages while running `during` in each request. Returns the deferred events and
+    /// the drop count.
     fn refused_while(during: impl Fn(&Desk) + 'static) -> (Vec<u64>, u64) {
         let desk = desk(1);
         let heard = desk.clone();
@@ -330,7 +330,7 @@ mod tests {
     #[test]
     fn only_what_is_taken_of_a_later_call_shows_that_messages_are_not_wanted() {
         assert_eq!(refused_while(push), (vec![], 3));
-        // Begun before the first refusal, taken after it.
+        // A request that started before the first rejection and succeeded after it.
         let late = |desk: &Desk| {
             desk.receiver.taken.fetch_max(1, Ordering::Relaxed);
         };

@@ -1,39 +1,39 @@
-//! One call of the receiver.
+//! The transport interface for webhook requests.
 
 use bytes::Bytes;
 
 use super::{grpc::GrpcPost, http::HttpPost};
 
-/// Why the receiver has not taken a call.
+/// A failed webhook request.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
-    /// It was there and did not want this: another body may go through.
+    /// The receiver rejected this body; another may succeed.
     #[error("{0}")]
     Refused(String),
-    /// The same, and it says that the fault is not its own: an event that it does not know, perhaps.
+    /// The receiver reported a client error, for example for an unknown event type.
     #[error("{0}")]
     Unwanted(String),
-    /// It has the body and says nothing: less may be done in time.
+    /// The response timed out; a smaller batch may finish in time.
     #[error("{0}")]
     Late(String),
-    /// It takes no body of this size.
+    /// The body exceeds the receiver's limit.
     #[error("{0}")]
     TooLarge(String),
-    /// The connection broke under a large body: it may be too large, and the answer that says so is lost.
+    /// The connection broke while sending a large body, which may have exceeded a limit.
     #[error("{0}")]
     Cut(String),
-    /// It is not there, or cannot serve.
+    /// The receiver is unreachable or overloaded.
     #[error("{0}")]
     Away(String),
 }
 
-/// A way to the receiver, of one thread.
+/// One worker's connection to the receiver.
 pub(super) trait Post {
-    /// Calls the receiver; success means that it has taken the body.
+    /// Posts an event; success means that the receiver accepted it.
     fn post(&mut self, event: &str, body: &Bytes) -> Result<(), CallError>;
 }
 
-/// How the receiver is reached; each thread opens it for itself.
+/// A receiver's protocol and address, from which each worker opens a transport.
 #[derive(Clone)]
 pub(super) enum Way {
     Http(HttpPost),
@@ -42,7 +42,7 @@ pub(super) enum Way {
 }
 
 impl Way {
-    /// The way of this thread.
+    /// Opens a transport for the current thread.
     pub(super) fn open(&self) -> Box<dyn Post> {
         match self {
             Self::Http(post) => Box::new(post.clone()),

@@ -1,6 +1,6 @@
-//! Webhooks over gRPC (docs/http-api.md#calls-over-grpc): one unary method, plaintext HTTP/2.
+//! Webhooks over gRPC (docs/http-api.md#calls-over-grpc): one unary method over plaintext HTTP/2.
 //!
-//! The two messages have two fields each: they are written and read here by hand.
+//! Both messages have only two fields, so they are encoded without generated code.
 
 use std::{
     convert::Infallible,
@@ -23,29 +23,30 @@ use monoio_compat::hyper::{MonoioExecutor, MonoioIo};
 use super::call::{CallError, Post};
 
 const METHOD: &str = "/wkhook.WebhookService/SendWebhook";
-/// v2's time for a call, and for connecting.
+/// The request and connect timeout, as in v2.
 const CALL_MAX: Duration = Duration::from_secs(10);
-/// An answer has two small fields.
+/// Generous: a response has two small fields.
 const RESPONSE_SIZE_MAX: usize = 1 << 20;
 /// `EventStatus`.
 const SUCCESS: u64 = 1;
-/// Codes of gRPC for a receiver that cannot serve now: deadline, exhausted, unavailable.
+/// Transient gRPC codes: deadline exceeded, resource exhausted, unavailable.
 const AWAY: [&str; 3] = ["4", "8", "14"];
-/// And for one that does not want this: invalid argument, unimplemented.
+/// Client error codes: invalid argument, unimplemented.
 const UNWANTED: [&str; 2] = ["3", "12"];
-/// A receiver that is exhausted has too much to do, unless its text says that the message is too large. These are of
-/// gRPC for Go and what is made of its C core, for Java, and for .NET.
+/// Resource exhausted means overload, unless the message reports an oversized request. The patterns
+/// cover gRPC for Go and the C core, Java and .NET.
 const EXHAUSTED: &str = "8";
 const SIZE_TEXTS: [&str; 3] =
     ["larger than max", "exceeds maximum size", "exceeds the maximum configured message size"];
-/// With out of range tonic answers a message above its bound. No receiver has a lower one than this.
+/// tonic returns out of range for an oversized request. No receiver's limit is below
+/// `SIZE_LIMIT_MIN`.
 const OUT_OF_RANGE: &str = "11";
 const BOUND_MIN: usize = 16 << 10;
 
 type Runtime = monoio::Runtime<TimeDriver<LegacyDriver>>;
 
-/// The way of one thread to one receiver: a connection, opened when it is needed, and the loop that
-/// serves it while a call is under way.
+/// One worker's gRPC client: a lazily opened connection and a runtime that drives it during
+/// requests.
 pub(super) struct GrpcPost {
     addr: String,
     call_max: Duration,
@@ -55,14 +56,14 @@ pub(super) struct GrpcPost {
 
 struct Open {
     sender: SendRequest<Whole>,
-    /// Its socket once more.
+    /// A duplicate of the socket, for shutdown.
     socket: net::TcpStream,
 }
 
 impl Drop for Open {
-    /// Whatever still serves the connection ends the next time that the loop runs.
+    /// Makes the connection task exit the next time the runtime runs.
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The socket may already be closed.
         let _ = self.socket.shutdown(Shutdown::Both);
     }
 }
@@ -85,7 +86,7 @@ impl Post for GrpcPost {
         let (open, answer) = runtime.block_on(async move {
             if kept.is_some() {
                 match try_call(addr, call_max, kept, frame.clone()).await {
-                    // What was closed while nobody looked is found out by the next call.
+                    // The pooled connection may have been closed while idle; retry on a new one.
                     (_, Err(CallError::Away(_))) => {}
                     answered => return answered,
                 }
@@ -97,13 +98,13 @@ impl Post for GrpcPost {
     }
 }
 
-/// epoll: whatever the kernel allows, and calls are few.
+/// Uses epoll, which is always available and sufficient for this request rate.
 fn build() -> Result<Runtime, CallError> {
     let built = RuntimeBuilder::<LegacyDriver>::new().enable_timer().build();
     built.map_err(|error| CallError::Away(error.to_string()))
 }
 
-/// A call over the connection, or over a new one, which is given back if somebody is there.
+/// Sends a request on the pooled or a new connection, and returns the connection if it is reusable.
 async fn try_call(
     addr: &str,
     call_max: Duration,
@@ -135,19 +136,19 @@ async fn connect(addr: &str, connect_max: Duration) -> Result<Open, CallError> {
     let (sender, connection) =
         handshake(MonoioExecutor, MonoioIo::new(stream)).await.map_err(|error| away(&error))?;
     drop(monoio::spawn(async move {
-        // Whoever calls hears of its end.
+        // The pending request reports connection errors.
         let _ = connection.await;
     }));
     Ok(Open { sender, socket })
 }
 
-/// Waits on the thread: nothing else runs on it.
+/// Blocks, which is safe because nothing else runs on this thread.
 fn connect_socket(addr: &str, connect_max: Duration) -> io::Result<net::TcpStream> {
     let mut last = io::ErrorKind::AddrNotAvailable.into();
     for addr in addr.to_socket_addrs()? {
         match net::TcpStream::connect_timeout(&addr, connect_max) {
             Ok(socket) => {
-                // A socket without it works too.
+                // TCP_NODELAY is optional.
                 let _ = socket.set_nodelay(true);
                 socket.set_nonblocking(true)?;
                 return Ok(socket);
@@ -190,7 +191,7 @@ async fn call(addr: &str, sender: &mut SendRequest<Whole>, frame: Bytes) -> Resu
     }
 }
 
-/// The status of HTTP: what is not a success comes from a gateway.
+/// Checks the HTTP status; a failure comes from a reverse proxy.
 fn check_gateway(status: StatusCode) -> Result<(), CallError> {
     let text = format!("status {}", status.as_u16());
     match status {
@@ -200,7 +201,7 @@ fn check_gateway(status: StatusCode) -> Result<(), CallError> {
     }
 }
 
-/// grpc-status, of trailers or of headers that are the whole answer, to a request of so many bytes.
+/// Checks grpc-status in trailers or a trailers-only response. `size` is the request size.
 fn check_status(headers: &HeaderMap, size: usize) -> Result<(), CallError> {
     let field = |name| headers.get(name).map(HeaderValue::as_bytes);
     match field("grpc-status") {
@@ -224,7 +225,7 @@ fn check_status(headers: &HeaderMap, size: usize) -> Result<(), CallError> {
     }
 }
 
-/// `EventReq { string event = 1; bytes data = 2; }` in the frame of gRPC.
+/// Encodes `EventReq { string event = 1; bytes data = 2; }` as a gRPC frame.
 fn request_frame(event: &str, data: &[u8]) -> Result<Bytes, CallError> {
     let mut message = BytesMut::with_capacity(data.len() + event.len() + 16);
     for (tag, field) in [(0x0a, event.as_bytes()), (0x12, data)] {
@@ -252,8 +253,8 @@ fn put_varint(out: &mut BytesMut, mut n: usize) {
     }
 }
 
-/// `status` of `EventResp { EventStatus status = 1; bytes data = 2; }` in the frame of gRPC; 0 when
-/// it is left out; `None`: that is no such message.
+/// Decodes `status` from a gRPC frame with `EventResp { EventStatus status = 1; bytes data = 2;
+/// }`. Returns 0 if omitted and `None` if malformed.
 fn event_status(frame: &[u8]) -> Option<u64> {
     let (head, message) = frame.split_first_chunk::<5>()?;
     let [compressed, size @ ..] = *head;
@@ -294,7 +295,7 @@ fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// A body that is there as a whole.
+/// A body with a single data frame.
 struct Whole(Option<Bytes>);
 
 impl Body for Whole {
@@ -325,7 +326,7 @@ mod tests {
         post.call_max = Duration::from_millis(200);
         let answer = post.post("msg.notify", &Bytes::from_static(b"[]"));
         assert!(matches!(answer, Err(CallError::Late(_))), "{answer:?}");
-        // The connection has ended with the call.
+        // The timeout closed the connection.
         let (mut socket, _) = silent.accept().unwrap();
         socket.set_read_timeout(Some(CALL_MAX)).unwrap();
         io::Read::read_to_end(&mut socket, &mut Vec::new()).unwrap();

@@ -1,5 +1,5 @@
-//! Webhooks over HTTP (docs/http-api.md#calls-over-http): POST, JSON, success is a status of success: frameworks answer
-//! 201, 202 or 204 by themselves.
+//! Webhooks over HTTP (docs/http-api.md#calls-over-http): signed JSON POST requests. Any 2xx status
+//! is a success, since frameworks may default to 201, 202 or 204.
 
 use std::{
     io::ErrorKind,
@@ -14,16 +14,16 @@ use ureq::{Agent, RequestBuilder, Timeout, tls::TlsConfig, typestate::WithBody};
 use super::call::{CallError, Post};
 use crate::{config::Secret, trust::told};
 
-/// v2's times.
+/// The timeouts of v2.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 const RESPONSE_MAX: Duration = Duration::from_secs(10);
 const TOTAL_MAX: Duration = Duration::from_secs(30);
-/// What of an answer's body is read, so that the connection can be used again.
+/// Response bytes to drain so that the connection can be reused.
 const RESPONSE_SIZE_MAX: u64 = 64 << 10;
-/// A connection that breaks under a larger body may do so for its size.
+/// Above this size, a connection reset may indicate a body limit.
 const LARGE: usize = 512 << 10;
 
-/// The way to one URL. Its copies share their connections.
+/// A client for one URL. Clones share a connection pool.
 #[derive(Clone)]
 pub(super) struct HttpPost {
     agent: Agent,
@@ -54,13 +54,13 @@ impl Post for HttpPost {
         let answer = signed(request, self.secret.as_ref(), body).send(&body[..]);
         let mut answer = answer.map_err(|error| no_answer(&error, body.len()))?;
         let status = answer.status().as_u16();
-        // Whatever it says: read for the sake of the connection.
+        // Drain the body so that the connection can be reused.
         let _ = answer.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_vec();
         judge(status)
     }
 }
 
-/// The request for a body of JSON, signed if there is a secret.
+/// Sets the JSON content type and, with a secret, the signature headers.
 pub(in crate::node) fn signed(
     request: RequestBuilder<WithBody>,
     secret: Option<&Secret>,
@@ -76,7 +76,7 @@ pub(in crate::node) fn signed(
         .header("X-Jindou-Signature", signature(secret, time, body))
 }
 
-/// What it says of a call with so many bytes that there is no answer.
+/// Classifies a transport error for a request of `size` bytes.
 fn no_answer(error: &ureq::Error, size: usize) -> CallError {
     use ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset};
     let text = told(error);
@@ -92,20 +92,20 @@ fn no_answer(error: &ureq::Error, size: usize) -> CallError {
     }
 }
 
-/// What a status says of the call.
+/// Classifies a response status.
 fn judge(status: u16) -> Result<(), CallError> {
     let text = || format!("status {status}");
     match status {
         200..=299 => Ok(()),
         408 | 429 | 502..=504 => Err(CallError::Away(text())),
-        // nginx takes 1 MB.
+        // nginx's default limit is 1 MB.
         413 => Err(CallError::TooLarge(text())),
         400..=499 => Err(CallError::Unwanted(text())),
         _ => Err(CallError::Refused(text())),
     }
 }
 
-/// The address with the event behind whatever query it has.
+/// Appends the event name to the URL's query.
 pub(in crate::node) fn with_event(url: &str, event: &str) -> String {
     let url = url.split_once('#').map_or(url, |(url, _)| url);
     let joint = match url.split_once('?') {

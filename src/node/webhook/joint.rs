@@ -1,4 +1,5 @@
-//! Events that both the receiver of webhooks and plugins want to hear: they are taken when both have taken them.
+//! Tracks events consumed by both the webhook receiver and plugins, which complete only after both
+//! acknowledge them.
 
 use std::{
     collections::HashMap,
@@ -10,23 +11,23 @@ use std::{
 
 use super::Taken;
 
-/// How often each is yet to be taken without being told.
+/// For each shared event, the number of acknowledgements to absorb before completion.
 #[derive(Default)]
 pub(super) struct Joint {
     left: Mutex<HashMap<Taken, u32>>,
-    /// So many are in there: without plugins nobody looks.
+    /// The map's length, to skip the lock when it is empty.
     count: AtomicUsize,
 }
 
 impl Joint {
-    /// Two are to take this.
+    /// Registers an event with two consumers.
     pub(super) fn add(&self, event: Taken) {
         let mut left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
         *left.entry(event).or_default() += 1;
         self.count.store(left.len(), Ordering::Release);
     }
 
-    /// One of them has; whether nobody else is to.
+    /// Records an acknowledgement and returns whether it was the last.
     pub(super) fn ends(&self, event: &Taken) -> bool {
         if self.count.load(Ordering::Acquire) == 0 {
             return true;
@@ -55,7 +56,7 @@ mod tests {
         let (joint, event) =
             (Joint::default(), |number| Taken { slot: SlotId(1), incarnation: 1, number });
         joint.add(event(1));
-        // Of a message that is told twice both parts have this number.
+        // Both events of a message that is dispatched twice have the same number.
         joint.add(event(1));
         let ends: Vec<bool> = (0..4).map(|_| joint.ends(&event(1))).collect();
         assert_eq!((ends, joint.ends(&event(2))), (vec![false, false, true, true], true));

@@ -1,14 +1,14 @@
-//! The sender of webhooks (docs/http-api.md#webhooks, decision 0013): takes what the shards have to tell,
-//! posts it on threads of its own, and tells the shards what the receiver has taken.
+//! Webhook delivery (docs/http-api.md#webhooks, decision 0013): worker threads post the shards'
+//! events and acknowledge them once delivered.
 //!
 //! ```text
-//! shard ──Effect::Dispatch──► queue ──► thread ──POST──► receiver
-//!   ◄──Event::Dispatched── queue per shard ◄──┘
+//! shard ──event──► queue ──► worker ──POST──► receiver
+//!   ◄──ack── queue per shard ◄──┘
 //! ```
-//! A slot has a bounded window of notices under way, and what no row remembers a bound of its own, so the queues are
-//! bounded, too; a receiver that is slow or away holds up nothing but its notices, which wait on disk. What ends with
-//! the process is posted again by whoever leads the slot next, if a row remembers it; a node that stops waits a moment
-//! for the rest.
+//! Each Raft group limits its in-flight events, and volatile events have their own limit, which
+//! bounds the queues. A slow or unavailable receiver delays only its own events, which wait on
+//! disk. After a process exit, the next leader resends the stored events; a stopping node waits
+//! briefly for the volatile ones.
 
 mod batches;
 mod call;
@@ -64,16 +64,16 @@ use crate::config::{
     events::{NOTIFY, OFFLINE, STATUS},
 };
 
-/// Threads that post msg.offline; each has one call under way.
+/// Threads that post msg.offline, each with one request in flight.
 const OFFLINE_THREAD_COUNT: usize = 16;
-/// What a thread needs: it calls no deep code.
+/// Workers have shallow call stacks.
 const STACK_SIZE: usize = 512 << 10;
-/// How long a node that stops waits for what nobody else can tell.
+/// How long shutdown waits for volatile events, which no other node can resend.
 const LAST_WORDS_MAX: Duration = Duration::from_secs(1);
-/// Events that were taken and are told a shard in one turn.
+/// Acknowledgements passed to a shard per turn.
 const TAKEN_PER_TURN_MAX: usize = 4_096;
 
-/// Which notice was taken.
+/// Identifies an event for acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Taken {
     slot: SlotId,
@@ -88,7 +88,7 @@ impl From<&Dispatch> for Taken {
     }
 }
 
-/// What the receiver wants to hear, by the configuration.
+/// The events that the receiver is configured for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Wanted {
     /// Bits of [`tell`].
@@ -97,7 +97,7 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
-    /// Nothing without an address. Without names: everything.
+    /// No events without an address; all events without a filter.
     pub(super) fn new(outside: &Outside) -> Self {
         if outside.webhook_http.is_none() && outside.webhook_grpc.is_none() {
             return Self { tells: 0, status: false };
@@ -109,7 +109,7 @@ impl Wanted {
         Self { tells, status: wants(STATUS) }
     }
 
-    /// Whether the receiver wants to hear of this; a row may be there for others.
+    /// Whether the receiver subscribes to this event, which may exist only for plugins.
     fn has(self, event: &WebhookEvent) -> bool {
         match event {
             WebhookEvent::Stored(_) => self.tells & tell::STORED != 0,
@@ -119,7 +119,7 @@ impl Wanted {
     }
 }
 
-/// What the threads have counted.
+/// Delivery counters.
 #[derive(Debug, Default)]
 pub(super) struct Figures {
     taken: AtomicU64,
@@ -137,17 +137,17 @@ impl Figures {
     }
 }
 
-/// The shards' way to the sender. Cheap to clone.
+/// The shards' handle to the webhook workers. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Webhooks {
     queues: Option<Arc<Queues>>,
     wanted: Wanted,
-    /// Plugins that hear of messages, too.
+    /// The plugin feed, which consumes the same events.
     feed: Arc<OnceLock<Feed>>,
     desk: Desk,
     /// By shard.
     taken: Arc<[flume::Receiver<Taken>]>,
-    /// If the receiver wants to know what its users have not read.
+    /// Set if offline events include unread counts.
     unread: Option<Counter>,
 }
 
@@ -159,14 +159,14 @@ struct Queues {
     status: flume::Sender<Dispatch>,
 }
 
-/// What is known of one receiver.
+/// The request history of one receiver.
 #[derive(Default)]
 struct Receiver {
-    /// Calls that have begun; each has its number from here.
+    /// The number of requests started, which also numbers them.
     calls: AtomicU64,
-    /// The highest number of one that it has taken.
+    /// The highest number of a successful request.
     taken: AtomicU64,
-    /// What the log has heard of it.
+    /// Rate-limits warnings about this receiver.
     told: Mutex<Refusals>,
 }
 
@@ -180,7 +180,7 @@ impl Receiver {
     }
 }
 
-/// What every thread shares: where to tell what was taken.
+/// Records delivery results and acknowledges events to the shards. Shared by all workers.
 #[derive(Clone)]
 struct Desk {
     shards: Arc<[flume::Sender<Taken>]>,
@@ -190,14 +190,14 @@ struct Desk {
     unkept: Arc<Unkept>,
     joint: Arc<Joint>,
     begun: Instant,
-    /// How long an event is tried.
+    /// How long an event is retried.
     patience: Duration,
-    /// How often a call that the receiver refuses is repeated before its events go one by one.
+    /// Attempts for a rejected batch before its events are sent individually.
     tries_max: u32,
 }
 
 impl Desk {
-    /// The receiver has taken these.
+    /// Counts and acknowledges delivered events.
     fn took(&self, events: impl ExactSizeIterator<Item = Taken>) {
         self.count_taken(events.len());
         self.end(events);
@@ -208,7 +208,7 @@ impl Desk {
         self.health.webhooks.taken.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Calls the receiver, and counts the call.
+    /// Sends a request and records its result.
     fn call(&self, post: &mut dyn Post, event: &str, body: &Bytes) -> Result<(), CallError> {
         let number = self.receiver.calls.fetch_add(1, Ordering::Relaxed) + 1;
         let answer = post.post(event, body);
@@ -221,7 +221,7 @@ impl Desk {
         answer
     }
 
-    /// These have been tried for too long.
+    /// Drops events whose retry timeout has expired.
     fn give_up(&self, event: &str, events: impl ExactSizeIterator<Item = Taken>) {
         let (count, patience) = (events.len(), self.patience.as_secs());
         tracing::warn!("webhook {event}: {count} event(s) given up, not taken in {patience} s");
@@ -229,7 +229,7 @@ impl Desk {
         self.end(events);
     }
 
-    /// The receiver does not want these.
+    /// Drops events that the receiver rejects.
     fn give_up_refused(&self, event: &str, events: impl ExactSizeIterator<Item = Taken>) {
         self.remind(&format!(
             "webhook {event}: what the receiver refuses is given up. If it never wants them, leave \
@@ -239,7 +239,7 @@ impl Desk {
         self.end(events);
     }
 
-    /// Too many wait that no row remembers.
+    /// Drops a volatile event because the memory limit is reached.
     fn give_up_unkept(&self, event: Taken) {
         self.remind("webhook msg.offline: too many events wait in memory, new ones are given up");
         self.count_given_up(1);
@@ -256,7 +256,7 @@ impl Desk {
         self.remind(&format!("webhook {event} is not taken and is tried again: {error}"));
     }
 
-    /// Says it in the log, once in a while.
+    /// Logs a rate-limited warning.
     fn remind(&self, text: &str) {
         let now_ms = u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         if self.receiver.told.lock().is_ok_and(|mut told| told.reminds(text, now_ms)) {
@@ -264,14 +264,14 @@ impl Desk {
         }
     }
 
-    /// Nobody has to be told of these any more.
+    /// Acknowledges events to their shards once all consumers are done.
     fn end(&self, events: impl Iterator<Item = Taken>) {
         let shard_count = u16::try_from(self.shards.len()).unwrap_or(1).max(1);
         let mut told = vec![false; self.shards.len()];
         for taken in events.filter(|taken| self.joint.ends(taken)) {
             let place = usize::from(ShardId::of(taken.slot, shard_count).0);
             if let (Some(shard), Some(told)) = (self.shards.get(place), told.get_mut(place)) {
-                // A shard that has ended wants to know nothing.
+                // The shard may have exited.
                 *told |= shard.send(taken).is_ok();
             }
         }
@@ -283,10 +283,10 @@ impl Desk {
 }
 
 impl Webhooks {
-    /// Starts the threads, if there is a receiver.
+    /// Spawns the workers if a receiver is configured.
     ///
     /// # Errors
-    /// When the system gives no threads.
+    /// A thread cannot be spawned.
     pub(super) fn start(
         config: &Config,
         tls: &TlsConfig,
@@ -318,9 +318,9 @@ impl Webhooks {
         Ok(Self { queues, wanted, feed: Arc::default(), desk, taken: taken.into(), unread })
     }
 
-    /// These hear of messages from now on, too.
+    /// Registers the plugin feed as a second consumer.
     pub(super) fn set_feed(&self, feed: Feed) {
-        // There is one host of plugins.
+        // Set only once: a node has one plugin host.
         let _ = self.feed.set(feed);
     }
 
@@ -328,7 +328,7 @@ impl Webhooks {
         self.feed.get()
     }
 
-    /// Plugins have heard of these.
+    /// Acknowledges events on behalf of the plugin feed.
     pub(super) fn took(&self, events: &[Dispatch]) {
         self.desk.end(events.iter().map(Taken::from));
     }
@@ -347,7 +347,7 @@ impl Webhooks {
         }
         let Some(queues) = queues else {
             if feed.is_none() {
-                // Nobody wants to hear it.
+                // The event has no subscriber.
                 self.desk.end(std::iter::once((&dispatch).into()));
             }
             return;
@@ -365,16 +365,16 @@ impl Webhooks {
         if !dispatch.has_row() && !self.desk.unkept.add(&dispatch) {
             return self.desk.give_up_unkept((&dispatch).into());
         }
-        // Its threads live as long as the process.
+        // The workers live as long as the process.
         let _ = queue.send(dispatch);
     }
 
-    /// The shards have ended.
+    /// Waits briefly for volatile events after the shards have stopped.
     pub(super) fn finish(&self) {
         self.desk.unkept.wait(LAST_WORDS_MAX);
     }
 
-    /// Has a shard hear what was taken of its slots.
+    /// Forwards acknowledgements to a shard's inbox.
     pub(super) fn listen(&self, handle: &Handle, shard: ShardId) {
         let Some(taken) = self.taken.get(usize::from(shard.0)).cloned() else {
             return;
@@ -387,7 +387,7 @@ impl Webhooks {
         });
     }
 
-    /// Has a shard count what users have not read, if the receiver wants to know.
+    /// Makes a shard serve unread counts, if enabled.
     pub(super) fn count_unread(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
         if let Some(unread) = &self.unread {
             unread.serve(handle, shard, api);
@@ -395,7 +395,7 @@ impl Webhooks {
     }
 }
 
-/// The receiver of everything but the messages of agents. gRPC wins over HTTP.
+/// The endpoint for all events except agent messages. gRPC takes precedence over HTTP.
 fn general(outside: &Outside, tls: &TlsConfig) -> Option<Way> {
     if let Some(addr) = &outside.webhook_grpc {
         return Some(Way::Grpc(addr.clone()));
@@ -456,7 +456,7 @@ fn start_threads(
     Ok(Queues { notify, agents, offline, status })
 }
 
-/// Changes of status in one call, and how long they gather.
+/// Batch size and batching interval for status events.
 const STATUS_COUNT_MAX: usize = 1_000;
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -1,5 +1,4 @@
-//! What the receiver of webhooks has not taken is tried again: after which pauses, and what becomes of an
-//! event that it refuses (docs/http-api.md#delivery).
+//! Webhook retries: backoff, and the handling of rejected events (docs/http-api.md#delivery).
 
 use std::time::{Duration, Instant};
 
@@ -8,22 +7,22 @@ use jindou_core::notice::Dispatch;
 
 use super::{Taken, batches::Batches, singles::Singles};
 
-/// An event that the receiver refuses alone is tried again after so long.
+/// Retry interval for an individually rejected event.
 const ASIDE: Duration = Duration::from_secs(60);
-/// Bytes of refused events that a thread keeps for another try; beyond it the oldest are given up.
+/// Bytes of rejected events that a worker retains for retry; beyond it the oldest are dropped.
 const REFUSED_SIZE_MAX: usize = 1 << 20;
 
 const FIRST: Duration = Duration::from_secs(1);
 const MAX: Duration = Duration::from_secs(15);
 
-/// Pauses between tries: from one second, doubled, to fifteen.
+/// Exponential backoff from 1 s to 15 s.
 #[derive(Debug, Default)]
 pub(crate) struct Backoff {
     last: Option<Duration>,
 }
 
 impl Backoff {
-    /// The pause after one more failure.
+    /// Returns the delay after another failure.
     pub(crate) fn next(&mut self) -> Duration {
         let next = self.last.map_or(FIRST, |last| (last * 2).min(MAX));
         self.last = Some(next);
@@ -31,7 +30,7 @@ impl Backoff {
     }
 }
 
-/// An event that the receiver refuses, while it takes others.
+/// A rejected event that is retried separately, so that it does not block others.
 pub(super) struct Aside {
     pub(super) dispatch: Dispatch,
     pub(super) begun: Instant,
@@ -55,7 +54,7 @@ impl Batches {
         aside.extend(refused.into_iter().map(|dispatch| Aside { dispatch, begun, due }));
     }
 
-    /// Tries once more what is due of those set aside.
+    /// Retries the deferred events that are due.
     pub(super) fn try_aside(&mut self, aside: &mut Vec<Aside>) {
         let now = Instant::now();
         let due: Vec<Aside> = aside.extract_if(.., |aside| aside.due <= now).collect();
@@ -77,7 +76,7 @@ impl Batches {
     }
 }
 
-/// An event that the receiver has refused.
+/// A rejected offline event awaiting retry.
 pub(super) struct Refused {
     pub(super) body: Bytes,
     pub(super) tries: u32,
@@ -86,7 +85,7 @@ pub(super) struct Refused {
 }
 
 impl Singles {
-    /// For another try, if there is one left.
+    /// Schedules a retry, or drops the event after its last attempt.
     pub(super) fn keep(&mut self, refused: Refused) {
         if refused.tries >= self.desk.tries_max {
             return self.desk.count_given_up(1);
@@ -102,7 +101,7 @@ impl Singles {
         self.refused.iter().map(|refused| refused.body.len()).sum()
     }
 
-    /// Tries once more one that is due.
+    /// Retries one event that is due.
     pub(super) fn try_again(&mut self) {
         let now = Instant::now();
         let Some(place) = self.refused.iter().position(|refused| refused.due <= now) else {

@@ -1,7 +1,9 @@
-//! msg.offline: a call per message, several at once, in no order (docs/http-api.md#msgoffline).
+//! Delivers msg.offline with one request per message, concurrently and unordered
+//! (docs/http-api.md#msgoffline).
 //!
-//! Most receivers ring a phone for each, whatever they answer then. So what one refuses is repeated a few times only,
-//! and holds up nothing meanwhile: its notice ends with the first refusal.
+//! Most receivers send a push notification even if they then return an error. A rejected event is
+//! therefore acknowledged at once, so that it blocks nothing, and retried only a few times from
+//! memory.
 
 use std::{thread, time::Instant};
 
@@ -19,7 +21,7 @@ use super::{
     unread::Counter,
 };
 
-/// One of the threads.
+/// One msg.offline worker.
 pub(super) struct Singles {
     pub(super) queue: flume::Receiver<Dispatch>,
     pub(super) post: Box<dyn Post>,
@@ -31,7 +33,7 @@ pub(super) struct Singles {
 }
 
 impl Singles {
-    /// Posts until the process ends.
+    /// Delivers events until the process exits.
     pub(super) fn run(mut self) {
         loop {
             let next = match self.refused.iter().map(|refused| refused.due).min() {
@@ -57,7 +59,7 @@ impl Singles {
         let WebhookEvent::Offline { message, uids } = &dispatch.what else {
             return self.desk.end(taken);
         };
-        // The shards of a node that stops count nothing any more.
+        // Draining shards no longer serve unread counts.
         let unread = self.unread.as_ref().filter(|_| !self.desk.health.is_draining());
         let unread = unread.map(|unread| unread.ask(dispatch.slot, message, uids));
         let unread = unread.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What tests of the sender need: a desk without shards, events, and a receiver that answers as it is told.
+//! Test helpers: a tracker without shards, sample events and a mock transport.
 
 use std::{
     sync::Arc,
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::node::health::NodeHealth;
 
-/// One that repeats a refused call so often.
+/// A tracker with the given attempt limit.
 pub(super) fn desk(tries_max: u32) -> Desk {
     Desk {
         shards: Arc::default(),
@@ -33,7 +33,7 @@ pub(super) fn desk(tries_max: u32) -> Desk {
     }
 }
 
-/// A message with so many bytes of payload.
+/// A message with a payload of `size` bytes.
 pub(super) fn message_of(seq: u64, size: usize) -> Message {
     Message {
         id: 1,
@@ -52,12 +52,12 @@ pub(super) fn message_of(seq: u64, size: usize) -> Message {
     }
 }
 
-/// An event of the first slot that a row remembers.
+/// A stored event of the first Raft group.
 pub(super) fn event(number: u64, what: WebhookEvent) -> Dispatch {
     Dispatch { slot: SlotId(0), incarnation: 0, number, what }
 }
 
-/// A receiver that answers what this says of a body.
+/// A transport that responds by calling a closure with the body.
 pub(super) struct Answers<F>(pub(super) F);
 
 impl<F: FnMut(&Bytes) -> Result<(), CallError>> Post for Answers<F> {

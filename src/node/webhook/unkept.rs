@@ -1,5 +1,5 @@
-//! Events that no row remembers: the next leader can't tell them. They wait in memory, so there is a bound, and a node
-//! that stops waits a moment for them.
+//! Accounts for volatile events, which have no stored row and cannot be resent by the next leader.
+//! Their memory is limited, and shutdown waits briefly for them.
 
 use std::{
     sync::{Condvar, Mutex},
@@ -8,14 +8,14 @@ use std::{
 
 use jindou_core::notice::{Dispatch, WebhookEvent};
 
-/// How many bytes of them wait to be posted.
+/// Maximum bytes of queued volatile events.
 const SIZE_MAX: usize = 64 << 20;
-/// What one takes beside its content, about.
+/// Approximate overhead per event.
 const OVERHEAD: usize = 256;
-/// What a recipient takes, about.
+/// Approximate size per recipient.
 const UID_SIZE: usize = 48;
 
-/// Such events that wait to be posted.
+/// The memory budget of queued volatile events.
 #[derive(Default)]
 pub(in crate::node) struct Unkept {
     size: Mutex<usize>,
@@ -32,11 +32,11 @@ fn size_of(dispatch: &Dispatch) -> usize {
 }
 
 impl Unkept {
-    /// One more, if there is room.
+    /// Reserves space for an event; `false` if the budget is exhausted.
     pub(in crate::node) fn add(&self, dispatch: &Dispatch) -> bool {
         let Ok(mut size) = self.size.lock() else { return false };
         let more = *size + size_of(dispatch);
-        // A single one may be larger than all should be.
+        // A single event may exceed the budget.
         let has_room = *size == 0 || more <= SIZE_MAX;
         if has_room {
             *size = more;
@@ -44,7 +44,7 @@ impl Unkept {
         has_room
     }
 
-    /// One was posted, or refused.
+    /// Releases the space of a delivered or rejected event.
     pub(in crate::node) fn remove(&self, dispatch: &Dispatch) {
         if let Ok(mut size) = self.size.lock() {
             *size = size.saturating_sub(size_of(dispatch));
@@ -52,7 +52,7 @@ impl Unkept {
         self.is_less.notify_all();
     }
 
-    /// Waits until none is left, but not for longer than this.
+    /// Waits until no event is queued or the timeout expires.
     pub(super) fn wait(&self, time_max: Duration) {
         if let Ok(size) = self.size.lock() {
             let _ = self.is_less.wait_timeout_while(size, time_max, |size| *size > 0);
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
     use jindou_core::notice::tell;
 
-    /// Nobody posts what is in the queue of msg.offline.
+    /// Webhooks whose msg.offline queue has no worker.
     fn stuck() -> (Webhooks, flume::Receiver<Dispatch>) {
         let (offline, queue) = flume::unbounded();
         let (notify, _) = flume::unbounded();

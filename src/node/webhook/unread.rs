@@ -1,6 +1,5 @@
-//! The unread totals in msg.offline, for the badge of an app's icon (`webhook.unreadOn`). The threads that
-//! post have no way to conversations: they ask the shard that the message came from, which counts as the
-//! API does.
+//! Unread totals in msg.offline, for app icon badges (`webhook.unreadOn`). Workers cannot read
+//! conversations, so they query the message's shard, which counts like the API.
 
 use std::{
     rc::Rc,
@@ -19,14 +18,14 @@ use jindou_net::Handle;
 
 use super::super::Running;
 
-/// Totals of more recipients are not counted: the message would wait for them too long.
+/// With more recipients, totals are omitted because counting would delay the event too long.
 pub(super) const UID_COUNT_MAX: usize = 1_000;
-/// Recipients that are counted at once.
+/// Recipients counted concurrently.
 const AT_ONCE: usize = 16;
-/// The message is told without totals after so long.
+/// After this timeout, the event is sent without totals.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// By recipient; `None`: nobody could tell.
+/// One total per recipient; `None` if unavailable.
 pub(super) type Totals = Vec<Option<u64>>;
 
 struct Question {
@@ -35,7 +34,7 @@ struct Question {
     answer: flume::Sender<Totals>,
 }
 
-/// The way to the shards. Cheap to clone.
+/// Requests unread totals from the shards. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Counter {
     shards: Arc<[(flume::Sender<Question>, flume::Receiver<Question>)]>,
@@ -48,7 +47,7 @@ impl Counter {
         Self { shards, running: running.clone() }
     }
 
-    /// Waits for the totals of a message's recipients. Empty: there are none.
+    /// Blocks for the totals of a message's recipients; empty if unavailable.
     pub(super) fn ask(&self, slot: SlotId, message: &SharedMessage, uids: &[Name]) -> Totals {
         let shard_count = u16::try_from(self.shards.len()).unwrap_or(1).max(1);
         let place = usize::from(ShardId::of(slot, shard_count).0);
@@ -59,7 +58,7 @@ impl Counter {
             return Totals::new();
         }
         let (answer, answered) = flume::bounded(1);
-        // The queue lives as long as this.
+        // `self` holds the receiver, so sending cannot fail.
         let _ = queue.send(Question { message: message.clone(), uids: uids.to_vec(), answer });
         if let Some(waker) = running.wakers.get(place) {
             waker.wake();
@@ -67,7 +66,7 @@ impl Counter {
         answered.recv_timeout(PATIENCE).unwrap_or_default()
     }
 
-    /// Has a shard answer.
+    /// Makes a shard serve count requests.
     pub(super) fn serve(&self, handle: &Handle, shard: ShardId, api: &Rc<Api>) {
         let Some((_, queue)) = self.shards.get(usize::from(shard.0)).cloned() else {
             return;
@@ -85,6 +84,6 @@ impl Counter {
 async fn count(api: Rc<Api>, question: Question) {
     let Question { message, uids, answer } = question;
     let totals = stream::iter(&uids).map(|uid| api.unread_total(uid, &message)).buffered(AT_ONCE);
-    // Who asked may have lost patience.
+    // The requester may have timed out.
     let _ = answer.send(totals.collect().await);
 }

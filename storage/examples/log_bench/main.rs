@@ -1,14 +1,13 @@
-//! The Raft log in fjall against a log of recycled segments, behind the same trait.
+//! Compares the fjall Raft log with a log of recycled segments.
 //!
 //! ```text
 //! cargo run --release -p jindou-storage --example log_bench -- <fjall|segments> [seconds] [dir]
 //! ```
 //!
-//! 64 groups in a closed loop: a fixed number of entries is in flight, each acknowledged entry is
-//! followed by the next one of its group. Much as a node does behind its synced state, after every 16 MiB
-//! or 5 s each group is purged up to where it stood one such interval before, but for 64 entries.
-//! Every line is a run of its own on an empty directory, its first second not counted. Latency is
-//! from the call to the answer in the shard's queue.
+//! 64 groups append in a closed loop with a fixed number of entries in flight. Every 16 MiB or 5 s,
+//! each group is purged to 64 entries before its position one interval earlier, much as on a node.
+//! Each output line is a separate run on an empty directory, after one second of warm-up. Latency
+//! is measured from submission to completion.
 
 #![expect(
     clippy::unwrap_used,
@@ -35,10 +34,10 @@ use segments::SegmentLog;
 
 const GROUP_COUNT: usize = 64;
 const MESSAGE_SIZE: usize = 200;
-/// When the state is synced and the log purged behind it.
+/// Thresholds for the simulated state sync and log purge.
 const PURGE_INTERVAL: Duration = Duration::from_secs(5);
 const PURGE_SIZE: usize = 16 << 20;
-/// Tokens of purges, which nobody waits for.
+/// Marks purge responses, which are ignored.
 const PURGE_TOKEN: u64 = u64::MAX;
 
 fn main() {
@@ -101,7 +100,7 @@ fn run(kind: &str, path: &Path, in_flight: usize, per_entry: usize, seconds: u64
         let group = place % GROUP_COUNT;
         let index = next_index[group];
         next_index[group] += 1;
-        // The bytes of every entry are its own, as they are for real.
+        // Allocate each entry separately, as in production.
         let entries = vec![(index, Bytes::copy_from_slice(&entry))];
         let done = sender.done(place as u64);
         log.append(group as u16, entries, done).unwrap();
@@ -178,7 +177,7 @@ fn run(kind: &str, path: &Path, in_flight: usize, per_entry: usize, seconds: u64
     );
 }
 
-/// Half random, half compressible, as chat is.
+/// Half random and half compressible, like chat traffic.
 fn payload(size: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15u64;
     (0..size)

@@ -1,7 +1,6 @@
-//! A log of recycled segments, as an alternative to measure against. Writes are what a real one
-//! would do: frames with CRC and segment generation, preallocated segments that are overwritten
-//! when nothing in them is needed, an index in memory, one `fdatasync` per drain. What a real one
-//! needs besides (recovery, rewriting of pinned frames, poisoning) is not here.
+//! A baseline log of recycled segments. The write path is realistic: frames with a CRC and
+//! generation, preallocated and reused segments, an in-memory index, and one `fdatasync` per batch.
+//! It omits recovery, relocation of pinned frames and poisoning.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -73,7 +72,7 @@ impl SegmentLog {
             end: 0,
             groups: BTreeMap::new(),
         };
-        // Three segments are written once before anything counts, as after a first minute.
+        // Pre-write three segments to start in a steady state.
         for _ in 0..3 {
             let file = lane.make()?;
             lane.free.push(file);
@@ -105,7 +104,7 @@ impl Lane {
         Ok(file)
     }
 
-    /// Continues in a free segment; makes one if there is none.
+    /// Switches to a free segment, creating one if needed.
     fn rotate(&mut self) -> io::Result<()> {
         while let Some(first) = self.live.front() {
             let needed = first.last.iter().any(|(group, last)| {
@@ -255,7 +254,7 @@ impl LogStorage for SegmentLog {
         vote: Option<Bytes>,
         done: Done,
     ) -> Result<(), LogFull> {
-        // The load has no votes of this kind.
+        // The workload never appends with a vote.
         assert!(vote.is_none());
         self.send(Request::Append(group, entries, done));
         Ok(())

@@ -17,17 +17,17 @@ use crate::keyspace::commit;
 
 pub(super) const MAGIC: [u8; 4] = [b'F', b'J', b'L', 3];
 
-/// What is known of a whole batch.
+/// Metadata of an intact batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Batch {
     pub(super) size: u64,
-    /// Which of two versions of a row counts. Rises from commit to commit; no checksum covers it.
+    /// Orders the versions of a row. Increases with each commit; not covered by the checksum.
     pub(super) seqno: u64,
-    /// Of the commit, if the batch is one of a lane.
+    /// The commit number, if a storage thread wrote the batch.
     pub(super) number: Option<u64>,
 }
 
-/// What a batch does.
+/// One operation in a batch.
 pub(crate) enum Change {
     /// Writes a row of a keyspace; without a value it removes it.
     Row { keyspace: u64, key: UserKey, value: Option<UserValue> },
@@ -35,12 +35,12 @@ pub(crate) enum Change {
     Clear { keyspace: u64 },
 }
 
-/// Reads one batch; `None` if it is not whole, or there is none.
+/// Reads one batch; `None` if it is invalid or the input has ended.
 pub(super) fn read(reader: &mut impl Read) -> io::Result<Option<Batch>> {
     whole_or_none(read_whole(reader, None))
 }
 
-/// Reads one batch with all that it does. What is in `changes` counts only if the batch is whole.
+/// Reads one batch and its operations. `changes` is valid only if the batch is intact.
 pub(super) fn read_changes(
     reader: &mut impl Read,
     changes: &mut Vec<Change>,
@@ -109,7 +109,7 @@ fn read_whole(
         } else if (key_size, value_size) == (commit::KEY.len() as u64, commit::VALUE_SIZE as u64) {
             let key = bytes(reader, key_size, &mut hash)?;
             let value = bytes(reader, value_size, &mut hash)?;
-            // Every other key of the lanes is longer, or its row has no value.
+            // All other rows have a longer key or no value.
             number = (key == commit::KEY).then(|| commit::decode(&value).ok()).flatten();
         } else {
             skip(reader, key_size + value_size, &mut hash)?;
@@ -124,7 +124,7 @@ fn take<const N: usize>(reader: &mut impl Read, size: &mut u64) -> io::Result<[u
     Ok(bytes)
 }
 
-/// The next bytes. No more memory is taken than there are bytes.
+/// Reads `size` bytes. Allocates only as data arrives, because `size` is untrusted.
 fn bytes(reader: &mut impl Read, size: u64, hash: &mut Xxh3) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     reader.take(size).read_to_end(&mut bytes)?;

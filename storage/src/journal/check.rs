@@ -1,20 +1,19 @@
-//! Whether the journals still hold all commits that were synced.
+//! Verifies that the journals still contain every synced commit.
 //!
-//! Commits are numbered without a hole (`keyspace/commit.rs`), and the file beside the database says
-//! which one was synced last (`synced.rs`). Three things show that the disk has lost some; a fourth,
-//! that a commit has another sequence number than it was written with:
+//! Commits are numbered consecutively (`keyspace/commit.rs`), and the sync marker records the last
+//! synced one. An out-of-order sequence number indicates corruption, as do these three patterns:
 //!
 //! ```text
-//! 3.jnl  …│ 41 │ 42 │ 43 ▒▒▒▒      4.jnl │ 45 │ 46 │       a hole: 44 was in what can't be read
-//! 4.jnl  …│ 45 │ 46 │                                       an end at 46, though 48 was synced
-//! 4.jnl  …│ 45 │ ▒▒▒▒▒ │ 47 │ 48 │                          whole commits behind a torn one: each
-//!                                                           was synced before the next was written
+//! 3.jnl …│ 42 │ 43 ▒▒▒▒   4.jnl │ 45 │   a gap: 44 was in the unreadable part
+//! 4.jnl …│ 45 │ 46 │                     ends at 46, but 48 was synced
+//! 4.jnl …│ 45 │ ▒▒▒▒▒ │ 47 │ 48 │        intact commits after a torn one, although
+//!                                        each was synced before the next was written
 //! ```
 //!
-//! Anything else at the end of the last journal is what a kill or a power cut leaves.
+//! Any other invalid tail is the normal result of a crash or power loss.
 //!
-//! What stands behind the commit that was synced last may be in memory only, and look as if it were
-//! written: so the kernel leaves it after an fsync that failed. [`Sound::mend`] writes it again.
+//! After a failed fsync, data beyond the last synced commit may exist only in the page cache,
+//! marked clean. [`VerifiedJournals::repair_tails`] rewrites it.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -29,10 +28,10 @@ use crate::{
     synced::{self, Synced},
 };
 
-/// Start, number row and end.
+/// Start marker, commit number row and end marker.
 const COMMIT_SIZE_MIN: u64 = 57;
 
-/// Where whole batches end in a journal.
+/// The end of a journal's intact batches.
 struct End {
     journal: PathBuf,
     place: u64,
@@ -51,19 +50,18 @@ impl End {
     }
 }
 
-/// Journals in which nothing is missing that was synced.
+/// Journals that contain every synced commit.
 #[derive(Default)]
 pub(crate) struct Sound {
-    /// Where commits broke off that were under way.
+    /// The offsets of torn writes.
     torn: Vec<End>,
-    /// Whole batches at the end of the last journal of which nobody knows that they were synced.
+    /// Intact batches at the end of the last journal that are not known to be synced.
     unsynced: Option<(End, u64)>,
 }
 
 impl Sound {
-    /// Leaves the journals as fjall can read them, and on the disk. A torn batch is cut off: fjall
-    /// does not open a journal in which one ends and has a wrong checksum, and takes memory for
-    /// whatever size another one names.
+    /// Truncates torn batches and makes the remainder durable. fjall fails on a complete batch with
+    /// a bad checksum, and allocates whatever size a torn batch declares.
     pub(crate) fn mend(&self) -> Result<(), OpenError> {
         for end in &self.torn {
             tracing::warn!(
@@ -86,7 +84,7 @@ impl Sound {
     }
 }
 
-/// Writes bytes once more, as they are, and syncs them.
+/// Rewrites a byte range unchanged and syncs it.
 fn write_again(from: &End, to: u64) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(&from.journal)?;
     let (mut place, mut buffer) = (from.place, vec![0; 1 << 20]);
@@ -100,12 +98,12 @@ fn write_again(from: &End, to: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Reads all journals of a closed database, and changes nothing.
+/// Verifies all journals of a closed database. Read-only.
 pub(crate) fn check(path: &Path, synced: Synced, unsynced: Unsynced) -> Result<Sound, OpenError> {
     let mut last: Option<u64> = None;
     let mut last_seqno = None;
     let mut sound = Sound::default();
-    // Where commits would go on, and whether something is there.
+    // Where the next commit would start, and whether torn data is there.
     let mut end: Option<(End, bool)> = None;
     for journal in journals(path).map_err(at(path))? {
         let (mut place, mut synced_to) = (0, 0);
@@ -123,8 +121,8 @@ pub(crate) fn check(path: &Path, synced: Synced, unsynced: Unsynced) -> Result<S
             if let (None, Some(torn)) = (last, sound.torn.first()) {
                 return Err(torn.damaged("a later journal has commits"));
             }
-            // After a start fjall goes on behind the rows that there are: behind our last commit, but
-            // not behind what it has written itself, to clear a keyspace.
+            // Compare numbered commits only. After a restart fjall resumes from the highest row
+            // seqno, so it may reuse the seqno of its own batch that cleared a keyspace.
             if last_seqno >= Some(batch.seqno) {
                 let reason = format!("commit {number} counts for older than the one before it");
                 return Err(OpenError::Damaged { path: journal, reason });
@@ -150,7 +148,7 @@ pub(crate) fn check(path: &Path, synced: Synced, unsynced: Unsynced) -> Result<S
         if is_torn {
             sound.torn.push(found.at(place));
         }
-        // A journal without commits is not where they ended, if the one before it is torn.
+        // If this journal has no commits and the previous one is torn, the end stays there.
         if last != before || !end.as_ref().is_some_and(|(_, is_torn)| *is_torn) {
             end = Some((found, is_torn));
         }
@@ -167,15 +165,15 @@ pub(crate) fn check(path: &Path, synced: Synced, unsynced: Unsynced) -> Result<S
         if is_torn && is_followed(&end, was_synced).map_err(at(&end.journal))? {
             return Err(end.damaged("synced commits follow it"));
         }
-        // All that was ever committed is in tables.
+        // All commits have been flushed to tables.
         return Ok(sound);
     };
     if last < synced.last {
         let reason = format!("commits {} to {} were synced behind it", last + 1, synced.last);
         return Err(end.damaged(&reason));
     }
-    // No more commits than fit: the bytes of a message may look like a commit, but whoever writes
-    // them does not know the numbers.
+    // Accept only numbers that fit in the remaining bytes. A payload can imitate a commit, but its
+    // sender does not know the current number.
     let is_possible = |number, room| (last + 2..=last + 1 + room).contains(&number);
     if unsynced == Unsynced::Last
         && is_torn
@@ -187,8 +185,7 @@ pub(crate) fn check(path: &Path, synced: Synced, unsynced: Unsynced) -> Result<S
     Ok(sound)
 }
 
-/// Whether anything but zeros is behind the last whole batch: fjall makes a journal longer than what
-/// it holds.
+/// Whether non-zero bytes follow the last intact batch. fjall preallocates journals with zeros.
 fn is_torn(end: &End) -> io::Result<bool> {
     static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
     let mut file = File::open(&end.journal)?;
@@ -205,7 +202,8 @@ fn is_torn(end: &End) -> io::Result<bool> {
     }
 }
 
-/// Whether a whole commit follows the torn one. `counts` gets its number, and how many commits fit after the torn one.
+/// Whether an intact commit follows the torn one. `accepts` receives its number and how many
+/// commits fit in the remaining bytes.
 fn is_followed(end: &End, counts: impl Fn(u64, u64) -> bool) -> io::Result<bool> {
     let bytes = fs::read(&end.journal)?;
     let start = usize::try_from(end.place).unwrap_or(usize::MAX).min(bytes.len());
@@ -236,7 +234,7 @@ mod tests {
     use super::*;
     use crate::keyspace::commit;
 
-    /// A batch as fjall writes it, with one row: the number.
+    /// A fjall batch containing only the commit number.
     fn whole(number: u64) -> Vec<u8> {
         let (key, value) = (commit::KEY, commit::encode(number));
         let item = [&[2, 0, 0], &[0; 8][..], &[1, 0], &[9, 0, 0, 0], &[9, 0, 0, 0], &key, &value];
@@ -251,7 +249,7 @@ mod tests {
         batch
     }
 
-    /// Checks `3.jnl` and `4.jnl` with this in them; gives what is left of them when they were mended.
+    /// Writes `3.jnl` and `4.jnl`, checks them and returns their sizes after repair.
     fn look(
         journals: [&[Vec<u8>]; 2],
         last: u64,
@@ -327,7 +325,7 @@ mod tests {
         let journal = |behind| [whole(45), torn(), whole(behind), whole(behind + 1)];
         refused([&[], &journal(47)], 0, Unsynced::Last, ["4.jnl", "younger"]);
         assert!(look([&[], &journal(47)], 0, Unsynced::Tail).is_ok());
-        // What looks like a commit in somebody's message has no number that fits.
+        // A payload that imitates a commit has an implausible number.
         assert!(look([&[], &journal(4_700)], 0, Unsynced::Last).is_ok());
     }
 }

@@ -1,12 +1,11 @@
-//! The journals of a fjall database, before it is opened.
+//! Verification and replay of fjall's journals before a database is opened.
 //!
-//! fjall 3.1.13 takes the first batch that is not whole for the end of a journal, and cuts the rest
-//! off without a word. After a power cut that is right: nothing of it was acknowledged. When the
-//! disk has lost or changed what was synced it is not: votes and entries would vanish, and the node
-//! would vote and lead without them. So the journals are read here first ([`check`]), and damage
-//! keeps the database closed and its files as they are.
+//! fjall 3.1.13 treats the first invalid batch as the end of a journal and silently truncates the
+//! rest. That is correct after a power loss, when the tail was never acknowledged. If synced data
+//! is corrupt, however, the node would vote and lead without its earlier votes and entries. So
+//! [`check`] reads the journals first, and on corruption the database stays closed and unchanged.
 //!
-//! What they hold is brought into tables here, too ([`replay`]): fjall would do it row by row.
+//! [`replay`] then bulk-loads them into tables; fjall would replay row by row.
 
 mod batch;
 mod check;
@@ -25,13 +24,13 @@ pub(crate) use self::{batch::Change, check::check, trash::Trash};
 /// Which batches may be missing after a power cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unsynced {
-    /// The last commit alone: each is fsynced before the next is written.
+    /// Only the last commit, because each is fsynced before the next is written.
     Last,
     /// Any number at the end.
     Tail,
 }
 
-/// The journals of a database, those that stand aside, too; the one that is written to last.
+/// All journals of a database, including those staged for replay, oldest first.
 fn journals(database: &Path) -> io::Result<Vec<PathBuf>> {
     let mut journals = journals_in(&database.join(replay::ASIDE))?;
     journals.extend(journals_in(database)?);
@@ -56,7 +55,7 @@ fn number_of(path: &Path) -> Option<u64> {
     path.file_name()?.to_str()?.strip_suffix(".jnl")?.parse().ok()
 }
 
-/// The size of the next batch, if it is whole.
+/// The size of the next batch, if it is intact.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn batch_size(reader: &mut &[u8]) -> io::Result<Option<u64>> {
     Ok(batch::read(reader)?.map(|batch| batch.size))

@@ -1,14 +1,14 @@
-//! Brings what the journals of a closed database hold into its tables.
+//! Replays the journals of a closed database in bulk.
 //!
 //! ```text
-//! <database>/3.jnl 4.jnl           what a process has left
-//!            aside/3.jnl 4.jnl     hidden from fjall, the youngest first
-//!            5.jnl                 fjall opens with it, and gets what no table has: much of a keyspace
-//!                                  becomes a table, little is written as a commit is
-//!            done/                 was aside/, and goes
+//! <database>/3.jnl 4.jnl         left by the previous process
+//!            aside/3.jnl 4.jnl   staged out of fjall's sight, newest first
+//!            5.jnl               the empty journal that fjall opens
+//!            done/               aside/ after the replay; then deleted
 //! ```
 //!
-//! Nothing else is written before `aside` is `done`. A start that is killed earlier is begun anew.
+//! A keyspace with many unflushed rows gets a new table; the others share one batch. Nothing else
+//! is written until `aside` becomes `done`, so an interrupted replay simply restarts.
 
 use std::{
     collections::BTreeMap,
@@ -27,24 +27,24 @@ use super::{
 };
 use crate::{database, dir::sync_dir};
 
-/// Where journals stand while they are brought into tables, and afterwards.
+/// Directories for journals during and after the replay.
 pub(super) const ASIDE: &str = "aside";
 const DONE: &str = "done";
-/// From so many bytes on, what a keyspace lacks is worth a table: a table takes half a dozen fsyncs.
+/// Minimum unflushed bytes that justify a table, which costs about six fsyncs.
 pub(crate) const TABLE_SIZE_MIN: u64 = 1 << 20;
 
-/// fjall numbers changes of its own, too, and forgets them when it opens a database: the names of
-/// keyspaces among them. There are fewer than this since the last row.
+/// Upper bound on the seqnos that fjall used internally (for keyspace names, for example) since the
+/// last row. It does not recover those on open.
 const SEQNO_GAP: u64 = 1 << 20;
 
-/// A row that there never is. Each keyspace may bring the number of another commit, and a batch that ends
-/// with one would be taken for that commit (`check.rs`).
+/// A key that never exists, used to end the replay batch. That batch may contain old commit
+/// numbers, and `check.rs` would misidentify it if it ended with one.
 const NO_COMMIT: [u8; 1] = [6];
 
-/// A row that is written, or removed.
+/// A key and its value, or `None` for a deletion.
 type Row = (UserKey, Option<UserValue>);
 
-/// Clears up behind the last start, should it have been interrupted.
+/// Cleans up after an interrupted replay.
 pub(crate) fn begin(database: &Path) -> io::Result<()> {
     match fs::remove_dir_all(database.join(DONE)) {
         Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
@@ -54,7 +54,7 @@ pub(crate) fn begin(database: &Path) -> io::Result<()> {
     let Some(last) = aside.last().and_then(|path| number_of(path)) else {
         return Ok(());
     };
-    // It holds nothing but what was brought in.
+    // Newer journals contain only replayed rows.
     for path in journals_in(database)? {
         if number_of(&path) > Some(last) {
             fs::remove_file(path)?;
@@ -63,8 +63,8 @@ pub(crate) fn begin(database: &Path) -> io::Result<()> {
     sync_dir(database)
 }
 
-/// Hides the journals from fjall, and leaves it an empty one: without any it would number new rows
-/// from the beginning.
+/// Hides the journals from fjall and creates an empty one. Without a journal, fjall would restart
+/// its sequence numbers.
 pub(crate) fn set_aside(database: &Path) -> io::Result<()> {
     let aside = database.join(ASIDE);
     fs::create_dir_all(&aside)?;
@@ -80,14 +80,14 @@ pub(crate) fn set_aside(database: &Path) -> io::Result<()> {
     sync_dir(database)
 }
 
-/// Writes what stands aside into the open database, and removes it.
+/// Replays the staged journals into the open database, then deletes them.
 pub(crate) fn bring_in(path: &Path, database: &Database) -> fjall::Result<()> {
     let (aside, done) = (path.join(ASIDE), path.join(DONE));
     let mut replay = Replay::new(database)?;
     for journal in journals_in(&aside)? {
         replay.read(&journal)?;
     }
-    // What is written from now on must count for younger than anything before.
+    // New writes must have higher seqnos than any earlier write.
     let last = replay.last_seqno.max(database.seqno());
     database.supervisor.seqno.fetch_max(last + SEQNO_GAP);
     let mut few = database.batch().durability(Some(PersistMode::SyncAll));
@@ -114,21 +114,21 @@ pub(crate) fn bring_in(path: &Path, database: &Database) -> fjall::Result<()> {
     Ok(())
 }
 
-/// All keyspaces of a database, by their number.
+/// Replay state by keyspace ID.
 struct Replay {
     keyspaces: BTreeMap<u64, Unsaved>,
     last_seqno: u64,
 }
 
-/// What journals hold of a keyspace and its tables don't.
+/// A keyspace's rows that are in journals but not in tables.
 struct Unsaved {
     keyspace: Keyspace,
     /// Rows up to this sequence number are in tables.
     saved: Option<u64>,
-    /// In the order of writing.
+    /// In write order.
     rows: Vec<Row>,
     size: u64,
-    /// It was being cleared, and has its old tables still.
+    /// A clear was interrupted before the old tables were dropped.
     is_void: bool,
 }
 
@@ -151,7 +151,7 @@ impl Replay {
             for change in changes.drain(..) {
                 match change {
                     Change::Row { keyspace, key, value } => {
-                        // Rows of keyspaces that were deleted are for nobody.
+                        // Skip rows of deleted keyspaces.
                         if let Some(unsaved) = self.keyspaces.get_mut(&keyspace)
                             && unsaved.saved < Some(batch.seqno)
                         {
@@ -164,7 +164,7 @@ impl Replay {
                         if let Some(unsaved) = self.keyspaces.get_mut(&keyspace) {
                             unsaved.rows.clear();
                             unsaved.size = 0;
-                            // Its tables go before anything else is written to it.
+                            // A clear drops the tables before any later write.
                             unsaved.is_void =
                                 unsaved.saved.is_some_and(|saved| saved < batch.seqno);
                         }
@@ -177,14 +177,14 @@ impl Replay {
 }
 
 impl Unsaved {
-    /// The rows in order, of those with one key the last one.
+    /// The latest version of each row, in key order.
     fn last_rows(rows: &mut [Row]) -> impl Iterator<Item = Row> {
         rows.sort_by(|(a, _), (b, _)| a.cmp(b));
         let same = rows.chunk_by_mut(|(a, _), (b, _)| a == b);
         same.filter_map(|same| same.last_mut().map(std::mem::take))
     }
 
-    /// Makes a table of the rows.
+    /// Writes the rows as a new table.
     fn save(mut self) -> fjall::Result<()> {
         let mut table = self.keyspace.start_ingestion()?;
         for (key, value) in Self::last_rows(&mut self.rows) {

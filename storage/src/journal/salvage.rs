@@ -8,7 +8,7 @@ use super::{
 };
 use crate::bad_blocks;
 
-/// What to do where commits are missing.
+/// How to handle missing commits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AtGap {
     Stop,

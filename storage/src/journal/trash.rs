@@ -1,7 +1,8 @@
-//! Journals of the state that fjall has deleted give their room back piece by piece.
+//! Gradually reclaims the space of state journals that fjall has deleted.
 //!
-//! A file system that is mounted with `discard` tells the disk of all that a file has held, and writes of the log wait
-//! behind that: tens of milliseconds for a journal. It does so when the file is closed, so journals are kept open here.
+//! On a file system mounted with `discard`, freeing a whole journal stalls log writes for tens of
+//! milliseconds. Blocks are freed on the last close, so journals are held open here and truncated
+//! in steps.
 
 use std::{
     collections::BTreeMap,
@@ -10,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Whatever fails here costs time only: a file that is closed goes at once.
+/// Errors affect only latency: closing a deleted file frees it at once.
 pub(crate) struct Trash {
     database: PathBuf,
     held: BTreeMap<PathBuf, File>,
@@ -21,7 +22,7 @@ impl Trash {
         Self { database: database.to_owned(), held: BTreeMap::new() }
     }
 
-    /// Holds the journals that there are now, and lets go of those that have another name meanwhile.
+    /// Opens the current journals, and closes those that now exist only under another name.
     pub(crate) fn hold(&mut self) {
         let journals = super::journals_in(&self.database).unwrap_or_default();
         self.held
@@ -35,7 +36,8 @@ impl Trash {
         }
     }
 
-    /// Cuts so many bytes off a deleted journal, or closes one that has no more. `false`: none is deleted.
+    /// Shrinks a deleted journal by `size` bytes, or closes it if no more remain. Returns `false`
+    /// if there is none.
     pub(crate) fn cut(&mut self, size: u64) -> bool {
         let deleted = self
             .held
@@ -48,13 +50,14 @@ impl Trash {
         true
     }
 
-    /// Nobody will cut for a while.
+    /// Closes all files before an idle period.
     pub(crate) fn let_go(&mut self) {
         self.held.clear();
     }
 }
 
-/// `None`: it has a name. Some FUSE and NFS servers report a link count of 0 for live files.
+/// Returns `None` if the file is still linked. Some FUSE and NFS servers report a link count of 0
+/// for live files.
 fn size_if_deleted(path: &Path, file: &File) -> Option<u64> {
     let unlinked = file.metadata().ok().filter(|found| found.nlink() == 0)?;
     matches!(path.try_exists(), Ok(false)).then_some(unlinked.len())

@@ -1,10 +1,13 @@
-//! `applied` — how far a slot has applied its log, and with which members.
+//! `applied`: a Raft group's applied position and membership.
 //!
-//! key    slot u16 | what u8: 0 position, 1 membership
-//! value  position: version u8 = 1 | term u64 | node u64 | index u64
-//!        membership: version u8 = 1 | bytes of the caller (the rest), opaque here
-//! write  in every batch of rows, so that rows and position are found together or not at all
-//! read   at start                    life  as the slot
+//! ```text
+//! key    raft group u16 | kind u8: 0 position, 1 membership
+//! value  position:   version u8 = 1 | term u64 | node u64 | index u64
+//!        membership: version u8 = 1 | opaque bytes
+//! ```
+//!
+//! Written in every batch, so rows and position are atomic. Read at startup. Lives as long as the
+//! group.
 
 use bytes::Bytes;
 use jindou_core::id::{LogId, SlotId};
@@ -17,7 +20,7 @@ use crate::{
 pub(crate) const NAME: &str = "applied";
 const VERSION: u8 = 1;
 
-/// Which of a slot's two rows.
+/// Selects one of a Raft group's two rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum What {
     Position,

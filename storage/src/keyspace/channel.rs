@@ -1,10 +1,12 @@
-//! `channel` — the flags of a channel. A channel exists when it has this row.
+//! `channel`: channel flags. A channel exists if it has this row.
 //!
-//! key    slot u16 | kind u8 | id length u16 | id
+//! ```text
+//! key    raft group u16 | kind u8 | id length u16 | id
 //! value  version u8 = 2 | bits u8: 1 large, 2 ban, 4 disband, 8 send_ban, 16 allow_stranger
-//!        | created i64, Unix ns | updated i64, Unix ms       version 1 ends after the bits
-//! write  apply of channel commands   read  before a channel's first use, and after it left memory
-//! life   for good: `disband` is a flag
+//!        | created i64, Unix ns | updated i64, Unix ms     version 1 ends after the bits
+//! ```
+//!
+//! Written by channel commands and read on a cache miss. Never deleted: `disband` is a flag.
 
 use jindou_core::{
     channel_info::ChannelInfo,
@@ -19,7 +21,7 @@ use crate::{
 
 pub(crate) const NAME: &str = "channel";
 const VERSION: u8 = 2;
-/// Without times.
+/// Has no timestamps.
 const VERSION_1: u8 = 1;
 
 pub(crate) fn key(slot: SlotId, channel: &ChannelId) -> Result<Vec<u8>, StorageError> {

@@ -1,10 +1,13 @@
-//! `cluster` — the cluster's own keys (secrets, placement), replicated by group 0; in every slot, who was
-//! told to be online.
+//! `cluster`: cluster metadata (secrets, placement) in the metadata group; in other groups, the
+//! users reported as online.
 //!
-//! key    slot u16 | key (the rest, UTF-8)
-//! value  version u8 = 1 | value (the rest), opaque here
-//! write  apply                       read  at start, whole
-//! life   for good; who was told to be online: until the opposite is told
+//! ```text
+//! key    raft group u16 | key (remainder, UTF-8)
+//! value  version u8 = 1 | opaque bytes
+//! ```
+//!
+//! Written on apply and read in full at startup. Metadata is permanent; an online row is deleted
+//! when the user is reported offline.
 
 use bytes::Bytes;
 use jindou_core::id::SlotId;

@@ -1,14 +1,17 @@
-//! `commit` — the number of the last commit: a row in the youngest generation of the log, and in
-//! `applied` of the state. In each other keyspace of the state, that of the last commit that removed
-//! something from it: fjall keeps a journal until every keyspace has something younger in its tables,
-//! and what was removed leaves nothing there.
+//! `commit`: the last commit number, stored in the newest log generation and in the state's
+//! `applied` keyspace.
 //!
+//! ```text
 //! key    5 u8
 //! value  version u8 = 1 | number u64
-//! write  the last row of every batch that a lane commits; the numbers have no hole
-//! read   at start, here and in the journals: a hole, or an end before the number that the file
-//!        beside the database names (`synced.rs`), shows that commits were lost
-//! life   overwritten. Earlier builds write none, and find none in the way
+//! ```
+//!
+//! It is the last row of every batch, and numbers are consecutive. At startup, a gap in the
+//! journals or a number below the sync marker reveals lost commits. Older builds neither write nor
+//! read it.
+//!
+//! A commit also writes it to each state keyspace that it deletes from: fjall retains a journal
+//! until every keyspace has a newer row in its tables, and deletions may leave none.
 
 use crate::{
     codec::{Writer, whole},
@@ -36,7 +39,7 @@ mod tests {
     use super::*;
     use crate::scan::KeyRange;
 
-    /// A snapshot removes all that stands in the range of its slot.
+    /// A snapshot install deletes its Raft group's entire key range.
     #[test]
     fn the_number_stands_in_no_slots_range() {
         for slot in 0..=u16::MAX {

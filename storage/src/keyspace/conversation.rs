@@ -1,19 +1,22 @@
-//! `conversation` — one user's view of one channel, and its devices' places in the commands.
+//! `conversation`: a user's state in a channel, and per-device command message cursors.
 //!
-//! key    slot u16 | uid length u16 | uid | kind u8 | channel id (the rest)
+//! ```text
+//! key    raft group u16 | uid length u16 | uid | kind u8 | channel id (remainder)
 //! value  version u8 = 1 | read_to u64 | deleted_to u64 | created i64 | updated i64, Unix ms
-//!        or version u8 = 2 | the same | handed_to u64, when that is not 0
+//!        version u8 = 2 | the same | fetched_to u64        if fetched_to is not 0
 //!
-//! A device with positions of its own, told apart by a byte that is in no text:
-//! key    slot u16 | uid length u16 | uid | 0 | 0xfe | device id (the rest)
-//! value  version u8 = 3 | asked i64, Unix ms
+//! A device with its own cursors (0xfe and 0xff never occur in UTF-8):
+//! key    raft group u16 | uid length u16 | uid | 0 | 0xfe | device id (remainder)
+//! value  version u8 = 3 | last request i64, Unix ms
 //!
-//! Where it stands elsewhere than its user:
-//! key    slot u16 | uid length u16 | uid | kind u8 | 0xff | device id length u16 | device id | channel id
-//! value  version u8 = 4 | read_to u64 | pushed_after u64 | pushed_to u64 | handed_to u64
+//! A device cursor that differs from the user's:
+//! key    raft group u16 | uid length u16 | uid | kind u8 | 0xff | device id length u16
+//!        | device id | channel id
+//! value  version u8 = 4 | read_to u64 | pushed_after u64 | pushed_to u64 | fetched_to u64
+//! ```
 //!
-//! write  apply of conversation changes; never per message     read  with the user, whole
-//! life   until removed; the row lives in the slot of the user, not of the channel
+//! Written on conversation changes, never per message, and read in full with the user. Rows belong
+//! to the user's Raft group, not the channel's, and live until deleted.
 
 use jindou_core::{
     id::{ChannelId, SlotId},
@@ -34,7 +37,7 @@ const VERSION_POSITION: u8 = 4;
 const MARK_DEVICE: u8 = 0xfe;
 const MARK_POSITION: u8 = 0xff;
 
-/// All conversations of a user.
+/// The key prefix of a user's conversations.
 pub(crate) fn prefix(slot: SlotId, uid: &str) -> Result<Vec<u8>, StorageError> {
     Ok(name_prefix(NAME, slot, uid)?.done())
 }
@@ -74,7 +77,7 @@ pub(crate) fn is_conversation(value: &[u8]) -> bool {
     }
 }
 
-/// Reads a row of any of the three sorts.
+/// Decodes any of the three row kinds.
 pub(crate) fn parse(key: &[u8], value: &[u8]) -> Result<(SlotId, Row), StorageError> {
     let corrupt = || StorageError::corrupt(NAME, "key");
     let mut key = Cursor::new(key);

@@ -1,11 +1,12 @@
-//! `dated` — channels, users and devices by the time when they were made.
+//! `dated`: an index of channels, users and devices by creation time.
 //!
-//! key    slot u16 | what u8 | created u64, Unix ns | name (the rest)      big-endian: order of time
-//!        what: 1 channel, its name: kind u8 | id; 2 user, its name: uid; 3 device, its name:
-//!        device flag u8 | uid
+//! ```text
+//! key    raft group u16 | kind u8 | created u64, Unix ns | name (remainder)
+//! name   kind 1: channel kind u8 | id     kind 2: uid     kind 3: device flag u8 | uid
 //! value  version u8 = 1
-//! write  apply, with the first row of what it names           read  searches
-//! life   as the row that it names
+//! ```
+//!
+//! Written with the entity's first row, and lives as long. Read by scans.
 
 use jindou_core::{
     id::{ChannelId, Name, SlotId},
@@ -20,7 +21,7 @@ use crate::{
 pub(crate) const NAME: &str = "dated";
 const VERSION: u8 = 1;
 
-/// What a key is about.
+/// The kind of indexed entity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
@@ -29,12 +30,12 @@ pub(crate) enum Kind {
     Device = 3,
 }
 
-/// All of one kind.
+/// The key prefix of one entity kind.
 pub(crate) fn prefix(slot: SlotId, kind: Kind) -> Vec<u8> {
     Writer::with_capacity(16).slot(slot).u8(kind as u8).done()
 }
 
-/// Where the keys of a time begin. What was made before 1970 counts as made then.
+/// The key prefix of a timestamp. Times before 1970 are clamped to 0.
 pub(crate) fn time_prefix(slot: SlotId, kind: Kind, created_ns: i64) -> Vec<u8> {
     let created = u64::try_from(created_ns).unwrap_or(0);
     Writer::over(prefix(slot, kind)).u64(created).done()

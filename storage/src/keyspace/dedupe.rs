@@ -1,10 +1,12 @@
-//! `dedupe` — the window of remembered sends, so that a repeated one is told the first one's
-//! answer (G4).
+//! `dedupe`: the deduplication window, which gives a retried send its original response (G4).
 //!
-//! key    slot u16 | entry index u64
-//! value  version u8 = 1 | records of 40 bytes: digest u128 | id i64 | seq u64 | time i64, Unix ms
-//! write  apply, one row per entry that stored messages with a client key    read  at start, whole
-//! life   until the window has moved past the entry (apply removes the row)
+//! ```text
+//! key    raft group u16 | entry index u64
+//! value  version u8 = 1 | 40-byte records: digest u128 | id i64 | seq u64 | time i64, Unix ms
+//! ```
+//!
+//! One row per entry that stored messages with a client key. Read in full at startup, and deleted
+//! on apply once the window has passed the entry.
 
 use jindou_core::{id::SlotId, row::DedupeRecord};
 

@@ -1,10 +1,13 @@
-//! `device` — the token of a user's device.
+//! `device`: a device's authentication token.
 //!
-//! key    slot u16 | uid length u16 | uid | device flag u8
+//! ```text
+//! key    raft group u16 | uid length u16 | uid | device flag u8
 //! value  version u8 = 2 | level u8 | created i64, Unix ns | updated i64, Unix ms
-//!        | token (the rest, UTF-8)                           version 1 has no times
-//! write  apply of token commands     read  with the user, whole
-//! life   for good; an empty token lets nobody in
+//!        | token (remainder, UTF-8)                    version 1 has no timestamps
+//! ```
+//!
+//! Written by token commands and read in full with the user. Never deleted; an empty token rejects
+//! every login.
 
 use jindou_core::{
     id::{Name, SlotId},
@@ -18,10 +21,10 @@ use crate::{
 
 pub(crate) const NAME: &str = "device";
 const VERSION: u8 = 2;
-/// Without times.
+/// Has no timestamps.
 const VERSION_1: u8 = 1;
 
-/// All devices of a user.
+/// The key prefix of a user's devices.
 pub(crate) fn prefix(slot: SlotId, uid: &str) -> Result<Vec<u8>, StorageError> {
     Ok(name_prefix(NAME, slot, uid)?.done())
 }

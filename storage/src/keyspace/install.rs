@@ -1,9 +1,12 @@
-//! `install` — slots whose rows were being replaced by a received snapshot. Builds of before wrote it;
-//! now the name of the snapshot's file says the same (`state/install.rs`).
+//! `install`: markers of interrupted snapshot installs in formats 1 and 2. Later formats use the
+//! snapshot's file name.
 //!
-//! key    slot u16
+//! ```text
+//! key    raft group u16
 //! value  version u8 = 1 | chunk count u32
-//! read   at start, and the keyspace is deleted
+//! ```
+//!
+//! Startup migrates the markers and deletes the keyspace.
 
 use jindou_core::id::SlotId;
 

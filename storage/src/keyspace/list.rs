@@ -1,10 +1,12 @@
-//! `list` — members, deny and allow list of a channel, recipients of a temporary one.
+//! `list`: a channel's members, denylist and allowlist, and a temporary channel's recipients.
 //!
-//! key    slot u16 | kind u8 | id length u16 | id | list u8 | uid (the rest)
+//! ```text
+//! key    raft group u16 | kind u8 | id length u16 | id | list u8 | uid (remainder)
 //!        list: 0 members, 1 deny, 2 allow, 3 recipients
 //! value  version u8 = 1 | added i64, Unix ms
-//! write  apply of list commands      read  with the channel, whole
-//! life   until removed from the list
+//! ```
+//!
+//! Written and deleted by list commands, and read in full with the channel.
 
 use jindou_core::{
     channel_info::List,
@@ -38,7 +40,7 @@ fn list_of(code: u8) -> Option<List> {
     })
 }
 
-/// All lists of a channel.
+/// The key prefix of all lists of a channel.
 pub(crate) fn prefix(slot: SlotId, channel: &ChannelId) -> Result<Vec<u8>, StorageError> {
     Ok(channel_prefix(NAME, slot, channel)?.done())
 }

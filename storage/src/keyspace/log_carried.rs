@@ -1,11 +1,12 @@
-//! `log-<n>`, carried rows (database `log/`) — entries that an older generation held before.
+//! `log-<n>`, relocation rows: ranges of entries copied from an older generation.
 //!
+//! ```text
 //! key    4 u8 | group u16 | first index u64
 //! value  version u8 = 1 | last index u64
-//! write  in the first batch of a generation, with the entries themselves
-//! read   at start: what an older generation holds in the range does not count any more, even
-//!        where this one holds nothing (it was truncated later)
-//! life   as the generation
+//! ```
+//!
+//! Written with the entries in a generation's first batch, and dropped with the generation.
+//! Recovery ignores older generations within the range, even where this one was later truncated.
 
 use crate::{
     codec::{Writer, whole},

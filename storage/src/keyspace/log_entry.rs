@@ -1,16 +1,16 @@
-//! `log-<n>`, entries (database `log/`) — the Raft entries of all groups, in generations.
+//! `log-<n>`, entry rows: the Raft entries of all groups.
 //!
-//! key    1 u8 | group u16 | index u64      big-endian: a group's entries are one range, in order
-//! value  the entry as the caller wrote it, opaque here
-//! write  append, through the log lane, fsynced before it is answered, or later if a write-ahead log
-//!        has it (`log/wal/mod.rs`); a truncated entry is removed by a tombstone, and its index may be
-//!        written again, here or in a later generation
-//! read   at start, and for followers that are behind
-//! life   from append to purge. A purged entry is not removed: reads begin after the purge mark,
-//!        and the whole generation is cleared when nothing in it is above its group's mark.
+//! ```text
+//! key    1 u8 | group u16 | index u64      a group's entries form one ordered range
+//! value  opaque bytes
+//! ```
 //!
-//! An index may stand in two generations when entries were carried over (`log_carried`); the later
-//! one counts.
+//! The log thread fsyncs an append before acknowledging it, or writes it later if a WAL holds it.
+//! Entries are read at startup and for lagging followers.
+//!
+//! Truncation writes tombstones, and the index may be reused in this or a later generation. Purging
+//! deletes nothing: reads start after the purge mark, and a generation is cleared once all its
+//! entries are purged. A relocated entry may exist in two generations; the newer one wins.
 
 use crate::{codec::whole, error::StorageError};
 

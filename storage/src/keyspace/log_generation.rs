@@ -1,12 +1,12 @@
-//! `log-<n>`, head row (database `log/`) — which generation of the log a keyspace holds.
+//! `log-<n>`, header row: the log generation that a keyspace holds.
 //!
+//! ```text
 //! key    0 u8
-//! value  version u8 = 1 | order u64: the higher, the younger
-//! write  in the first batch of a generation, together with the meta rows of all groups
-//! read   at start
-//! life   as the keyspace, which is deleted when nothing in it is needed
+//! value  version u8 = 1 | order u64: higher is newer
+//! ```
 //!
-//! A keyspace without the row is no generation yet: it holds the row with key 3 u8 and no value.
+//! Written in a generation's first batch with all groups' metadata rows, read at startup, and
+//! dropped with the keyspace. A spare keyspace has no header row, only an empty row with key 3.
 
 use crate::{
     codec::{Cursor, Writer},
@@ -14,7 +14,7 @@ use crate::{
 };
 
 pub(crate) const NAME: &str = "log generation";
-/// What keyspaces of the log are called, before their number.
+/// Log keyspaces are named with this prefix and a number.
 pub(crate) const NAME_PREFIX: &str = "log-";
 pub(crate) const HEAD_KEY: [u8; 1] = [0];
 pub(crate) const SPARE_KEY: [u8; 1] = [3];

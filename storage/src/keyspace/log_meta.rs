@@ -1,15 +1,17 @@
-//! `log-<n>`, meta rows (database `log/`) — what a group remembers beside its entries, and how far
-//! the database has taken over each write-ahead log (`log/wal/mod.rs`).
+//! `log-<n>`, metadata rows: each group's vote, commit position and purge mark, and each WAL's
+//! checkpoint.
 //!
-//! key    2 u8 | group u16 | what u8: 0 vote, 1 committed, 2 purged
-//!        2 u8 | number of a write-ahead log u16 | 3
-//! value  version u8 = 1 | vote and committed: the caller's bytes (the rest), opaque here
-//!                         purged: index u64 | the caller's mark (the rest)
-//!                         write-ahead log: salt u64 | number of an append u64 | records u64
-//! write  votes and purge marks fsynced before they are answered, committed with whatever is
-//!        fsynced next, the last kind in the batch that takes over; every generation begins with
-//!        all rows of all groups
-//! read   at start, from the youngest generation      life  as the group; overwritten
+//! ```text
+//! key    2 u8 | group u16 | kind u8: 0 vote, 1 committed, 2 purged
+//!        2 u8 | WAL number u16 | 3
+//! value  version u8 = 1 | vote, committed: opaque bytes
+//!                         purged: index u64 | opaque mark
+//!                         WAL: salt u64 | checkpoint u64 | records u64
+//! ```
+//!
+//! Votes and purge marks are fsynced before they are acknowledged. Commit positions piggyback on a
+//! later fsync, and a checkpoint is written with the entries it covers. Every generation starts
+//! with a copy of all rows, so startup reads only the newest.
 
 use bytes::Bytes;
 
@@ -22,7 +24,7 @@ pub(crate) const NAME: &str = "log meta";
 const TAG: u8 = 2;
 const VERSION: u8 = 1;
 
-/// Which row of a group.
+/// The kind of metadata row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum What {
     Vote,
@@ -31,14 +33,14 @@ pub(crate) enum What {
     Wal,
 }
 
-/// A write-ahead log.
+/// The persistent state of a write-ahead log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WalRow {
-    /// Of its records; 0: nothing in the file is needed.
+    /// The salt of valid records; 0 if the file holds nothing needed.
     pub(crate) salt: u64,
-    /// Up to this append the database has all that is needed.
+    /// The last append that recovery does not need from the WAL.
     pub(crate) taken: u64,
-    /// How many records there had been when this salt was drawn.
+    /// The lifetime record count when this salt was generated.
     pub(crate) records: u64,
 }
 

@@ -1,25 +1,26 @@
-//! `lookup_new`, `lookup` — where a message with an id, or with a client number, may stand. Derived
-//! from the rows of `message`: written in the same batch, made anew from a snapshot's messages, and
-//! no part of a slot's hash.
+//! `lookup_new`, `lookup`: the index from message ID or client message number to seq. Derived from
+//! `message`: written in the same batch, rebuilt from a snapshot's messages, and excluded from the
+//! state hash.
 //!
 //! ```text
-//! lookup_new  key    number u64, counts up from 1         a row per commit, of all slots
-//!             value  hints of 16 bytes: digest u64 | seq u64
-//! lookup      key    era | slot u16 | group u8 | number u64     that of the first commit in the row
-//!             value  hints of one slot and group of many commits, ascending
-//! era         nothing for the first, then 128 u8 | its number u32
+//! lookup_new  key    number u64, from 1             one row per commit, all Raft groups
+//!             value  16-byte entries: digest u64 | seq u64
+//! lookup      key    partition | raft group u16 | bucket u8 | first commit number u64
+//!             value  sorted entries of one bucket, from many commits
+//! partition   empty for partition 0, otherwise 128 u8 | number u32
 //! ```
 //!
-//! A digest begins with the slot and the group. It only proposes: the message that is read decides.
-//! write  the state lane          read  lookups
-//! life   in `lookup_new` until the hints stand in `lookup`, there as long as the messages
+//! A digest starts with the Raft group and bucket. Digests can collide, so readers verify the
+//! message. The state thread moves entries from `lookup_new` to `lookup`, where they live as long
+//! as their messages.
 //!
-//! Digests are spread evenly, so compaction would merge new rows with all old ones. An [`Era`] holds a few million hints and
-//! stands behind all earlier ones, which compaction leaves alone then.
+//! Digests are uniformly distributed, so compaction would merge new rows with all old ones. To
+//! avoid that, each [`IndexPartition`] holds a few million entries and sorts after all earlier
+//! ones.
 //!
-//! Three more keys stand in `lookup_new`: [`FIRST`] says from which number on rows count, [`ERA`] which era is being filled
-//! (number u32 | hints in it u64; the first, if it is missing), and [`COMPLETE`] that every message has its hints: a directory
-//! of before there were any gets them when it is opened.
+//! `lookup_new` also has three control keys. [`FIRST`] is the first live row number. [`PARTITION`]
+//! is the active partition (number u32 | entry count u64; 0 if missing). [`COMPLETE`] means that
+//! all messages are indexed; without it, opening the database builds the index.
 
 use std::hash::Hasher as _;
 
@@ -36,23 +37,23 @@ use crate::{
 
 pub(crate) const NEW_NAME: &str = "lookup_new";
 pub(crate) const NAME: &str = "lookup";
-/// What had two rows per message before there were hints.
+/// The lookup keyspaces of format 1.
 pub(crate) const OLD_NAMES: [&str; 2] = ["message_id", "message_number"];
 
 // All three sort before all numbers.
 pub(crate) const FIRST: [u8; 1] = [0];
 pub(crate) const COMPLETE: [u8; 2] = [0; 2];
 pub(crate) const ERA: [u8; 3] = [0; 3];
-/// No slot's number begins with it.
+/// No Raft group ID starts with this byte.
 const LATER_ERA: u8 = 128;
 
-/// How many bits below the slot make the group.
+/// Digest bits after the Raft group that select the bucket.
 const GROUP_BITS: u32 = 8;
 const SLOT_SHIFT: u32 = 48;
 const GROUP_SHIFT: u32 = SLOT_SHIFT - GROUP_BITS;
 const HINT_SIZE: usize = 16;
 
-/// A message with this seq may be the one that the digest stands for. In order of slot and group.
+/// Maps a digest to a candidate seq. Sorts by Raft group, then bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Hint {
     pub(crate) digest: u64,
@@ -60,7 +61,7 @@ pub(crate) struct Hint {
 }
 
 impl Hint {
-    /// Those of one message: by id and, if it has one, by client number.
+    /// A message's entries: one by ID, and one by client message number if it has one.
     pub(crate) fn of(slot: SlotId, message: &Message) -> impl Iterator<Item = Self> {
         let number = &*message.client_msg_no;
         let by_number = (!number.is_empty()).then(|| of_number(slot, &message.channel, number));
@@ -69,7 +70,7 @@ impl Hint {
         digests.map(move |digest| Self { digest, seq })
     }
 
-    /// What hints of one row of `lookup` have in common.
+    /// The digest prefix shared by all entries in a `lookup` row.
     pub(crate) fn group(self) -> u64 {
         group_of(self.digest)
     }
@@ -79,7 +80,7 @@ pub(crate) fn group_of(digest: u64) -> u64 {
     digest >> GROUP_SHIFT
 }
 
-/// The part of `lookup` that is being filled.
+/// The active partition of `lookup`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Era {
     pub(crate) number: u32,
@@ -98,14 +99,14 @@ impl Era {
     }
 }
 
-/// The digest of a message id.
+/// The digest of a message ID.
 pub(crate) fn of_id(slot: SlotId, id: i64) -> u64 {
     let mut digest = SipHasher13::new();
     digest.write(&id.to_le_bytes());
     within(slot, digest.finish())
 }
 
-/// The digest of a client number in a channel.
+/// The digest of a client message number in a channel.
 pub(crate) fn of_number(slot: SlotId, channel: &ChannelId, number: &str) -> u64 {
     let mut digest = SipHasher13::new();
     digest.write_u8(channel.kind);
@@ -134,12 +135,12 @@ fn of_era(era: u32) -> Writer {
     if era == 0 { key } else { key.u8(LATER_ERA).u32(era) }
 }
 
-/// How the keys of a slot's rows of an era begin.
+/// The key prefix of a Raft group's rows in a partition.
 pub(crate) fn slot_prefix(era: u32, slot: SlotId) -> Vec<u8> {
     of_era(era).slot(slot).done()
 }
 
-/// How the keys of all rows of an era begin that may hold a digest.
+/// The key prefix of a partition's rows that may contain the digest.
 pub(crate) fn prefix(era: u32, digest: u64) -> Vec<u8> {
     let [first, second, third, ..] = digest.to_be_bytes();
     of_era(era).bytes(&[first, second, third]).done()
@@ -157,7 +158,7 @@ pub(crate) fn encode(hints: &[Hint]) -> Vec<u8> {
     hints.iter().fold(value, |value, hint| value.u64(hint.digest).u64(hint.seq)).done()
 }
 
-/// The hints in a value of either keyspace.
+/// Decodes the entries in a value of either keyspace.
 #[expect(clippy::cast_possible_truncation, reason = "each half has 64 bits")]
 pub(crate) fn decode(value: &[u8]) -> Result<impl Iterator<Item = Hint>, StorageError> {
     let (hints, rest) = value.as_chunks::<HINT_SIZE>();

@@ -1,15 +1,17 @@
-//! `message` — the history of channels.
+//! `message`: channel history.
 //!
-//! key    slot u16 | kind u8 | id length u16 | id | seq u64          big-endian: reading order
+//! ```text
+//! key    raft group u16 | kind u8 | id length u16 | id | seq u64
 //! value  version u8 = 1 | id i64 | timestamp i64 | flags u8 | setting u8 | expire u32
 //!        | from | client_msg_no | topic | stream_no  (each: LEB128 length, UTF-8)
-//!        | payload (the rest)
-//! write  apply, once per message     read  history pages, digests, the last seq of a channel
-//! life   until retention or channel delete; never rewritten in place
+//!        | payload (remainder)
+//! ```
 //!
-//! Several messages may share a row (`run.rs`), so they are read through `state/messages.rs`.
-//! The last seq of a channel is that of its last key; there is no counter row. Values above
-//! [`SEPARATED_SIZE_MIN`] lie in blob files beside the tree, so that compaction moves a pointer.
+//! Written once on apply and never modified. Read for history pages, summaries and a channel's last
+//! seq, which comes from its last key; there is no counter row.
+//!
+//! Several messages may share a row (`run.rs`), so read them through `state/messages.rs`. Values
+//! from [`SEPARATED_SIZE_MIN`] bytes are stored in blob files, so compaction moves only a pointer.
 
 use std::sync::Arc;
 
@@ -26,12 +28,11 @@ use crate::{
 
 pub(crate) const NAME: &str = "message";
 const VERSION: u8 = 1;
-/// Values of this size and above are separated: a payload of more than 256 bytes and its head.
-/// Measured: the last 50 of a channel take 36 µs inline and 108 µs separated, write
-/// amplification is 6.1 inline and 2.5 separated.
+/// The key-value separation threshold: a 256-byte payload plus its header. Reading a channel's last
+/// 50 messages takes 36 µs inline and 108 µs separated; write amplification is 6.1 and 2.5.
 pub(crate) const SEPARATED_SIZE_MIN: u32 = 256 + 96;
 
-/// All messages of a channel.
+/// The key prefix of a channel's messages.
 pub(crate) fn prefix(slot: SlotId, channel: &ChannelId) -> Result<Vec<u8>, StorageError> {
     Ok(channel_prefix(NAME, slot, channel)?.done())
 }
@@ -40,7 +41,7 @@ pub(crate) fn key(slot: SlotId, channel: &ChannelId, seq: u64) -> Result<Vec<u8>
     Ok(channel_prefix(NAME, slot, channel)?.u64(seq).done())
 }
 
-/// Slot, kind, length, id and seq.
+/// Counts the Raft group, kind, length, ID and seq.
 pub(crate) fn key_size(channel: &ChannelId) -> usize {
     channel.id.len() + 13
 }
@@ -49,7 +50,7 @@ pub(crate) fn parse_key(key: &[u8]) -> Result<(SlotId, ChannelId, u64), StorageE
     whole(NAME, "key", key, |key| Some((key.slot()?, key.channel()?, key.u64()?)))
 }
 
-/// The prefix of its channel, and the seq.
+/// Splits a key into its channel prefix and seq.
 pub(crate) fn split_key(key: &[u8]) -> Option<(&[u8], u64)> {
     key.split_last_chunk().map(|(prefix, seq)| (prefix, u64::from_be_bytes(*seq)))
 }
@@ -58,12 +59,13 @@ pub(crate) fn join_key(prefix: &[u8], seq: u64) -> Vec<u8> {
     [prefix, &seq.to_be_bytes()].concat()
 }
 
-/// The seq of a key of which the channel is known.
+/// Extracts the seq without parsing the channel.
 pub(crate) fn seq_of(key: &[u8]) -> Result<u64, StorageError> {
     split_key(key).map(|(_, seq)| seq).ok_or_else(|| StorageError::corrupt(NAME, "key"))
 }
 
-/// Room for the value of a message: 23 bytes of numbers, four lengths of at most five, and the texts.
+/// Upper bound on the value size: 23 fixed bytes, four lengths of up to five bytes, the strings and
+/// the payload.
 pub(crate) fn room_for(message: &Message) -> usize {
     let Message { from, client_msg_no, topic, stream_no, payload, .. } = message;
     let texts: [&str; _] = [from, client_msg_no, topic, stream_no];

@@ -1,6 +1,7 @@
-//! The formats: a file per keyspace, and [`Table`], which names those of the state database.
+//! Row formats, one file per keyspace. [`Table`] lists the replicated keyspaces of the state
+//! database.
 //!
-//! All keys of the state database begin with the slot, so that a slot is one range per keyspace.
+//! Their keys start with the Raft group ID, so each group occupies one range per keyspace.
 
 pub(crate) mod applied;
 pub(crate) mod channel;
@@ -33,7 +34,7 @@ use jindou_core::{
 
 use crate::error::StorageError;
 
-/// A keyspace whose rows are a slot's state. The number stands in snapshot chunks and must stay.
+/// A keyspace of replicated state. Discriminants appear in snapshot chunks and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Table {
@@ -47,7 +48,7 @@ pub(crate) enum Table {
     Outbox = 8,
     Received = 9,
     Cluster = 10,
-    /// An install writes it last, after the slot's rows.
+    /// A snapshot install writes it last.
     Applied = 11,
     Stream = 12,
     Dated = 13,
@@ -55,7 +56,7 @@ pub(crate) enum Table {
 }
 
 impl Table {
-    /// In the order in which snapshots and hashes go through them.
+    /// In snapshot and hash order.
     pub(crate) const ALL: [Self; 14] = [
         Self::Message,
         Self::Sent,
@@ -107,18 +108,18 @@ impl Table {
 pub(crate) struct RawRow {
     pub(crate) table: Table,
     pub(crate) key: Vec<u8>,
-    /// `None`: the row goes.
+    /// `None` deletes the row.
     pub(crate) value: Option<Vec<u8>>,
 }
 
-/// What a stored row says.
+/// A decoded row.
 #[derive(Clone, Debug)]
 pub(crate) enum Stored {
     Row(Row),
     Applied(LogId),
 }
 
-/// The bytes of a row.
+/// Encodes a row.
 pub(crate) fn encode(slot: SlotId, row: &Row) -> Result<RawRow, StorageError> {
     let (table, key, value) = match row {
         Row::Message(message) => (
@@ -189,7 +190,7 @@ pub(crate) fn encode(slot: SlotId, row: &Row) -> Result<RawRow, StorageError> {
     Ok(RawRow { table, key, value })
 }
 
-/// The bytes of a slot's applied position.
+/// Encodes a Raft group's applied position.
 pub(crate) fn encode_applied(slot: SlotId, applied: LogId) -> RawRow {
     RawRow {
         table: Table::Applied,
@@ -198,7 +199,7 @@ pub(crate) fn encode_applied(slot: SlotId, applied: LogId) -> RawRow {
     }
 }
 
-/// Reads a stored row back, with its slot.
+/// Decodes a stored row and its Raft group.
 pub(crate) fn decode(
     table: Table,
     key: &[u8],

@@ -1,10 +1,13 @@
-//! `notice` — what a slot still has to tell the receiver of webhooks.
+//! `notice`: a Raft group's queue of undelivered webhook events.
 //!
-//! key    slot u16 | number u64; number 0 is the head       oldest first
-//! value  head: version u8 = 1 | first u64 | next u64 | total u64 | gone u64
-//!        others: version u8 = 1 | total u64 | time i64 (Unix ms) | archived notice (the rest)
-//! write  apply, in the batch of the entry that made it     read  the head at start, then in pieces
-//! life   until the receiver has taken it, or it is too old or too many are there
+//! ```text
+//! key    raft group u16 | number u64; 0 is the queue head         oldest first
+//! value  head:  version u8 = 1 | first u64 | next u64 | total u64 | removed u64
+//!        event: version u8 = 1 | total u64 | time i64, Unix ms | archived event
+//! ```
+//!
+//! Written with the entry that caused the event. The head is read at startup, events in pages. An
+//! event is deleted on delivery, expiry or queue overflow.
 
 use bytes::Bytes;
 use jindou_core::{

@@ -1,9 +1,12 @@
-//! `outbox` — what a slot's entries change in other slots, until those have committed it.
+//! `outbox`: changes destined for other Raft groups.
 //!
-//! key    slot u16 | target slot u16 | entry index u64       order of delivery, per target
-//! value  version u8 = 1 | archived changes (the rest), opaque here
-//! write  apply, in the batch of the entry that made it     read  at start, whole
-//! life   until the target has committed it
+//! ```text
+//! key    raft group u16 | target group u16 | entry index u64     delivery order per target
+//! value  version u8 = 1 | archived changes, opaque
+//! ```
+//!
+//! Written with the entry that caused them, read in full at startup, and deleted once the target
+//! has committed them.
 
 use bytes::Bytes;
 use jindou_core::id::SlotId;

@@ -1,13 +1,16 @@
-//! `owner` — a Bloom filter of the channels and users that have rows in `message`, `list`, `device` or `conversation`.
-//! Those are read by range, for which an LSM tree has no filters. Derived from their rows: written in the same batch, and no
-//! part of a slot's hash.
+//! `owner`: a prefix Bloom filter of the channels and users (owners) with rows in `message`,
+//! `list`, `device` or `conversation`. Those keyspaces are read by range, which the LSM tree's
+//! filters do not cover. Derived data: written in the same batch as the rows, and excluded from the
+//! state hash.
 //!
-//! key    place u32, below [`WORD_COUNT`]
+//! ```text
+//! key    word index u32, below WORD_COUNT
 //! value  bits u64
-//! write  the state lane, when an owner sets a bit that was not set     read  at start, whole
-//! life   for good: no bit is cleared
+//! ```
 //!
-//! One more key, [`COMPLETE`], says that every owner is in it: a directory of before gets them when it is opened.
+//! A word is written when it gains a bit; bits are never cleared. Read in full at startup. The
+//! [`COMPLETE`] key means that all owners are included; without it, opening the database builds the
+//! filter.
 
 use std::hash::Hasher as _;
 
@@ -21,13 +24,13 @@ use crate::{
 
 pub(crate) const NAME: &str = "owner";
 pub(crate) const COMPLETE: [u8; 1] = [0];
-/// The tables whose owners it knows.
+/// The tables that the filter covers.
 pub(crate) const TABLES: [Table; 4] =
     [Table::Message, Table::List, Table::Device, Table::Conversation];
-/// 4 MiB. Part of the format: a bit cannot be moved without its owner.
+/// 4 MiB. Part of the format: resizing requires rehashing every prefix.
 pub(crate) const WORD_COUNT: u32 = 1 << 19;
 
-/// Some bits of one word of the filter.
+/// A bit mask within one 64-bit word of the filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Word {
     pub(crate) place: u32,
@@ -35,7 +38,7 @@ pub(crate) struct Word {
 }
 
 impl Word {
-    /// The bits of an owner, whose keys in a table begin with `prefix`: three at most.
+    /// Hashes an owner's key prefix to at most three bits.
     pub(crate) fn of(table: Table, prefix: &[u8]) -> Self {
         let mut digest = SipHasher13::new();
         digest.write_u8(table.code());
@@ -55,12 +58,12 @@ impl Word {
     }
 }
 
-/// What all keys of this key's owner begin with; `None`: the filter does not know such rows.
+/// The owner prefix of a key, or `None` if the filter does not cover the table.
 pub(crate) fn prefix_of(table: Table, key: &[u8]) -> Option<&[u8]> {
     if !TABLES.contains(&table) {
         return None;
     }
-    // The slot, and the kind of a channel.
+    // The Raft group, plus the kind for a channel.
     let head_size = if matches!(table, Table::Message | Table::List) { 3 } else { 2 };
     let name_size = Cursor::new(key.get(head_size..)?).u16()?;
     key.get(..head_size + 2 + usize::from(name_size))

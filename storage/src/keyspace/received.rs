@@ -1,9 +1,12 @@
-//! `received` — how far another slot's outbox has been taken over, so that nothing is taken twice.
+//! `received`: the last outbox index applied from each source group, for deduplication.
 //!
-//! key    slot u16 | source slot u16
-//! value  version u8 = 1 | entry index u64 in the source slot
-//! write  apply of what an outbox sent     read  at start, whole
-//! life   for good; one row per pair of slots
+//! ```text
+//! key    raft group u16 | source group u16
+//! value  version u8 = 1 | entry index u64 in the source group
+//! ```
+//!
+//! Written when outbox changes are applied, and read in full at startup. One permanent row per pair
+//! of groups.
 
 use jindou_core::id::SlotId;
 

@@ -1,13 +1,16 @@
-//! Runs: messages of a channel that follow each other and are committed together, as one row of `message`.
+//! Runs: consecutive messages of a channel from one commit, stored as one `message` row.
 //!
-//! key    that of the last of them
-//! value  version u8 = 2 | body                                 where LZ4 does not make it smaller
-//!        version u8 = 3 | size of the body u16 | body as an LZ4 block
-//! body   for each, the oldest first: size u16 | its value
+//! ```text
+//! key    the key of the last message
+//! value  version u8 = 2 | body                         if LZ4 does not shrink it
+//!        version u8 = 3 | body size u16 | body as an LZ4 block
+//! body   per message, oldest first: size u16 | value
+//! ```
 //!
-//! A run is one insert into a memtable, and unless it is tiny it lies in a blob file, which no compaction writes again. It is
-//! compressed before the journal and the memtable get it: its messages have senders, times and the form of their payloads in common.
-//! Where runs begin and end differs between replicas, so snapshots and hashes have each message as a row of its own.
+//! A run costs one memtable insert and, unless tiny, is stored in a blob file that compaction never
+//! rewrites. It is compressed before it reaches the journal, since its messages share senders,
+//! timestamps and payload structure. Run boundaries differ between replicas, so snapshots and
+//! hashes use one row per message.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -21,12 +24,13 @@ use crate::{
 
 const PLAIN: u8 = 2;
 const COMPRESSED: u8 = 3;
-/// Fewer messages stay rows of their own: a page of history is read faster from the tree than from many small blobs.
+/// Minimum messages per run. History reads are faster from the tree than from many small blobs.
 const COUNT_MIN: usize = 3;
-/// Bytes of the values in a run. Whoever wants one of them reads all, as of a block of the tree.
+/// Maximum value bytes per run. Like a table block, a run is always read in full.
 const SIZE_MAX: usize = 8 << 10;
 
-/// The first of these seqs and values of a channel as the value of a run, and how many they are; `None`: they make no run.
+/// Encodes a prefix of a channel's `(seq, value)` pairs as a run. Returns the value and message
+/// count, or `None` if too few qualify.
 pub(crate) fn encode<'a>(
     rows: impl Iterator<Item = (u64, &'a [u8])> + Clone,
 ) -> Option<(Vec<u8>, usize)> {
@@ -60,7 +64,7 @@ fn compress(body: &[u8]) -> Option<Vec<u8>> {
     Some(run)
 }
 
-/// What stands behind the version.
+/// Decompresses the bytes after the version.
 fn decompress(value: &[u8]) -> Option<Vec<u8>> {
     let mut value = Cursor::new(value);
     let size = usize::from(value.u16()?);
@@ -72,7 +76,7 @@ fn decompress(value: &[u8]) -> Option<Vec<u8>> {
 pub(crate) struct Run {
     first: u64,
     body: Vec<u8>,
-    /// Where each stands in the body.
+    /// Each message's byte range in `body`.
     places: Vec<Range<usize>>,
 }
 
@@ -81,13 +85,13 @@ impl Run {
         self.first..=self.first + (self.places.len() - 1) as u64
     }
 
-    /// The value of one of them.
+    /// The encoded message with this seq.
     pub(crate) fn get(&self, seq: u64) -> Option<&[u8]> {
         let number = usize::try_from(seq.checked_sub(self.first)?).ok()?;
         self.body.get(self.places.get(number)?.clone())
     }
 
-    /// The run with this body, which ends at this key.
+    /// Parses a body. `key` is the last message's key.
     fn parse(key: &[u8], body: Vec<u8>) -> Option<Self> {
         let (mut rest, mut places) = (Cursor::new(&body), Vec::new());
         while rest.end().is_none() {
@@ -101,7 +105,7 @@ impl Run {
     }
 }
 
-/// `None`: the row is no run.
+/// Returns `None` if the row is not a run.
 pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Option<Run>, StorageError> {
     let body = match value.split_first() {
         Some((&PLAIN, body)) => Some(body.to_vec()),
@@ -125,7 +129,7 @@ mod tests {
         message::key(SlotId(1), &ChannelId::new(id, 2), seq).unwrap()
     }
 
-    /// The run that begins with these: seq, size of the value.
+    /// Encodes a run from `(seq, value size)` pairs.
     fn run_of(rows: &[(u64, usize)]) -> Option<(Vec<u8>, usize)> {
         let rows: Vec<_> = rows.iter().map(|(seq, size)| (*seq, vec![1; *size])).collect();
         encode(rows.iter().map(|(seq, value)| (*seq, value.as_slice())))
@@ -145,7 +149,7 @@ mod tests {
 
     #[test]
     fn golden_bytes_of_a_compressed_run() {
-        // Ten literals, a match of 14 bytes ten before, and six literals.
+        // Ten literals, a 14-byte match at offset 10, and six literals.
         let literals = [0xaa, 0, 8, 1, 2, 3, 4, 5, 6, 7, 8];
         let value = [&[3, 0, 30][..], &literals, &[10, 0], &[0x60, 3, 4, 5, 6, 7, 8]].concat();
         let message = vec![1, 2, 3, 4, 5, 6, 7, 8];

@@ -1,9 +1,12 @@
-//! `sent` — the last seq that a user sent to a channel.
+//! `sent`: the last seq that a user sent to a channel.
 //!
-//! key    slot u16 | kind u8 | id length u16 | id | uid (the rest)
+//! ```text
+//! key    raft group u16 | kind u8 | id length u16 | id | uid (remainder)
 //! value  version u8 = 1 | seq u64
-//! write  apply, with each message    read  digests: what one sent oneself is never unread
-//! life   as the channel's history; the newest seq stands
+//! ```
+//!
+//! Overwritten with each message, and lives as long as the history. Summaries read it because a
+//! user's own messages are never unread.
 
 use jindou_core::id::{ChannelId, Name, SlotId};
 
@@ -20,7 +23,7 @@ pub(crate) fn key(slot: SlotId, channel: &ChannelId, uid: &str) -> Result<Vec<u8
     Ok(channel_prefix(NAME, slot, channel)?.bytes(uid).done())
 }
 
-/// The same of a channel's prefix, which is that of its messages.
+/// Builds the key from the channel's message key prefix.
 pub(crate) fn join_key(prefix: &[u8], uid: &str) -> Vec<u8> {
     [prefix, uid.as_bytes()].concat()
 }

@@ -1,25 +1,29 @@
-//! `stream` — what was appended to messages after they were sent (AI output, docs/http-api.md#streams).
+//! `stream`: content appended to messages after sending (AI output, docs/http-api.md#streams).
 //!
-//! key    slot u16 | kind u8 | id length u16 | id | client number length u16 | client number | piece
-//! piece  0: the stream as a whole
-//!        1 | lane (the rest)                       a lane
-//!        2 | lane length u16 | lane | number u32   a part of its text, in order
-//!        3 | lane length u16 | lane | u8           a content: 0 stored, 1 live
+//! ```text
+//! key    raft group u16 | kind u8 | id length u16 | id
+//!        | client_msg_no length u16 | client_msg_no | part
+//! part   0                                          stream header
+//!        1 | substream (remainder)                  substream metadata
+//!        2 | length u16 | substream | number u32    text segment, in order
+//!        3 | length u16 | substream | u8            content: 0 stored, 1 live
 //! value  version u8 = 1, then
-//!        0: from | message id i64 | seq u64 | version u64 | size u64 | claimed i64, Unix ms
-//!           | owner: kind u8, id
-//!        1: status u8 | seq u64 | event id | event type | visibility | occurred i64, Unix ms
-//!           | snapshot u8 | text size u64 | part count u32 | live size u64 | stored size u64
-//!           | end reason u8 | error
-//!        2: digest count u16 | digests u64 each, of an event's id and content in turn | text (the rest)
-//!        3: JSON (the rest)
-//!        texts: LEB128 length, UTF-8
-//! write  apply: the pieces that an entry has changed, once; of a text the last part, of about 1 KiB
-//! read   head, lanes and last parts before an event is applied; all of it for readers
-//! life   as long as the message; an ended stream is ordinary history
+//!        0: from | message id i64 | seq u64 | version u64 | size u64
+//!           | claimed i64, Unix ms | owner: kind u8, id
+//!        1: status u8 | seq u64 | event id | event type | visibility
+//!           | occurred i64, Unix ms | snapshot u8 | text size u64 | part count u32
+//!           | live size u64 | stored size u64 | end reason u8 | error
+//!        2: digest count u16 | (event id digest u64 | content digest u64) … | text
+//!        3: JSON (remainder)
+//!        strings: LEB128 length, UTF-8
+//! ```
 //!
-//! The empty channel holds claims: to which channel a client number belongs, in the slot of the
-//! number.
+//! An entry writes each changed part once; for text, only the last segment (about 1 KiB). Applying
+//! an event reads the header, substreams and last segments; clients read everything. Rows live as
+//! long as the message.
+//!
+//! The empty channel holds claims, which map a client message number to its channel and are stored
+//! in that number's Raft group.
 
 use bytes::Bytes;
 use jindou_core::{
@@ -40,12 +44,12 @@ const LANE: u8 = 1;
 const TEXT: u8 = 2;
 const CONTENT: u8 = 3;
 
-/// All pieces of a stream.
+/// The key prefix of all parts of a stream.
 pub(crate) fn prefix(slot: SlotId, stream: &StreamKey) -> Result<Vec<u8>, StorageError> {
     Ok(begin(slot, stream)?.done())
 }
 
-/// Its head and lanes.
+/// The key range of the header and substream metadata.
 pub(crate) fn outline(
     slot: SlotId,
     stream: &StreamKey,
@@ -53,7 +57,7 @@ pub(crate) fn outline(
     Ok(begin(slot, stream)?.u8(HEAD).done()..begin(slot, stream)?.u8(TEXT).done())
 }
 
-/// The parts of the text of one lane.
+/// The key prefix of a substream's text segments.
 pub(crate) fn texts(slot: SlotId, stream: &StreamKey, lane: &str) -> Result<Vec<u8>, StorageError> {
     Ok(sized(begin(slot, stream)?.u8(TEXT), lane)?.done())
 }
@@ -134,7 +138,7 @@ pub(crate) fn encode(part: &StreamPart) -> Vec<u8> {
     .done()
 }
 
-/// Which piece a row is.
+/// The key suffix that identifies a stream part.
 enum Piece {
     Head,
     Lane(Name),
@@ -168,7 +172,7 @@ fn parse_key(key: &[u8]) -> Result<(SlotId, StreamKey, Piece), StorageError> {
     })
 }
 
-/// A row as a whole.
+/// Decodes a row's key and value.
 pub(crate) fn decode(
     key: &[u8],
     value: &[u8],

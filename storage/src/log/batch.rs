@@ -1,4 +1,4 @@
-//! What the log lane commits at once.
+//! A write batch of the log thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use crate::keyspace::{
     log_meta::{self, WalRow, What},
 };
 
-/// What an entry costs beside its bytes, about, in memory and in the journal.
+/// Approximate per-entry overhead in memory and in the journal.
 pub(super) const ENTRY_OVERHEAD: u64 = 64;
 
-/// How many bytes go into one commit: bounds what an fsync has to write.
+/// Bytes per commit. Limits the work of one fsync.
 const SIZE_MAX: u64 = 4 << 20;
 
 /// Writes that are committed together.
@@ -24,12 +24,12 @@ pub(super) struct Batch {
     /// The generations that it writes to.
     pub(super) written: BTreeSet<u64>,
     pub(super) size: u64,
-    /// Entries and bytes of each group.
+    /// Entry count and bytes per group.
     pub(super) shares: BTreeMap<u16, (u64, u64)>,
     pub(super) meta: BTreeMap<(u16, What), Vec<u8>>,
     pub(super) purged: BTreeMap<u16, u64>,
     pub(super) appended: Vec<(u16, u64)>,
-    /// Group, first and last index of what was copied from an older generation.
+    /// Ranges copied from an older generation.
     pub(super) carried: Vec<(u16, Segment)>,
     pub(super) appended_groups: BTreeSet<u16>,
     pub(super) truncated: BTreeMap<u16, Option<u64>>,
@@ -53,8 +53,8 @@ impl Batch {
         }
     }
 
-    /// Whether the request may become part of this batch: it must not have to see what is in it,
-    /// and no key may be written twice, since rows of a batch have no order.
+    /// Whether a request can join this batch. It must not depend on the batch's writes or repeat a
+    /// key, because rows in a batch are unordered.
     pub(super) fn admits(&self, touch: &Touch) -> bool {
         match touch {
             Touch::Nothing => true,
@@ -68,12 +68,12 @@ impl Batch {
         }
     }
 
-    /// Whether it is to be committed before more comes in.
+    /// Whether the batch has reached its size limit.
     pub(super) fn is_full(&self) -> bool {
         self.size >= SIZE_MAX
     }
 
-    /// Whether there is nothing to commit. The first batch of a generation never is empty.
+    /// Whether there is nothing to commit. A generation's first batch is never empty.
     pub(super) fn is_empty(&self) -> bool {
         self.rows.is_empty() && self.meta.is_empty()
     }
@@ -93,7 +93,7 @@ impl Batch {
         *share = (share.0 + 1, share.1 + size);
     }
 
-    /// Copies entries that an older generation holds.
+    /// Copies entries from an older generation.
     pub(super) fn carry(
         &mut self,
         group: u16,

@@ -1,5 +1,5 @@
-//! Entries that write-ahead logs make durable: kept in memory until they are purged, and only if that takes too long
-//! brought into the database.
+//! Entries that are durable only in a WAL. They stay in memory, and are written to the log database
+//! only if they are not purged soon enough.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,12 +16,12 @@ struct Append {
     since: Instant,
 }
 
-/// Which entries are to be brought in.
+/// Selects entries to write to the database.
 #[derive(Clone, Copy)]
 pub(super) enum Wanted {
     All,
     Group(u16),
-    /// What was appended to a write-ahead log up to there.
+    /// One WAL's appends up to this position.
     Upto(Place),
 }
 
@@ -35,14 +35,14 @@ impl Wanted {
     }
 }
 
-/// What the database does not have.
+/// Entries not yet in the log database.
 #[derive(Default)]
 pub(super) struct Held {
-    /// By group, oldest first. All of a group are in one write-ahead log.
+    /// Appends per group, oldest first. A group uses a single WAL.
     groups: BTreeMap<u16, VecDeque<Append>>,
     /// The write-ahead log of each group.
     wals: BTreeMap<u16, u16>,
-    /// The last append that each write-ahead log has had.
+    /// The last append number of each WAL.
     last: BTreeMap<u16, u64>,
 }
 
@@ -64,27 +64,27 @@ impl Held {
         self.groups.is_empty()
     }
 
-    /// All that was appended where a group's entries are.
+    /// Selects all appends in the WAL that this group uses.
     pub(super) fn beside(&self, group: u16) -> Wanted {
         self.wals.get(&group).map_or(Wanted::Group(group), |wal| Wanted::Upto((*wal, u64::MAX)))
     }
 
-    /// The oldest of each group.
+    /// Each group's oldest append.
     fn firsts(&self) -> impl Iterator<Item = (u16, &Append)> {
         self.groups.iter().filter_map(|(group, appends)| Some((*group, appends.front()?)))
     }
 
-    /// Whether there is anything of this.
+    /// Whether any entry matches the selection.
     pub(super) fn has(&self, wanted: Wanted) -> bool {
         self.firsts().any(|(group, first)| wanted.includes(group, first.at))
     }
 
-    /// How long the oldest entry has been here.
+    /// When the oldest entry arrived.
     pub(super) fn since(&self) -> Option<Instant> {
         self.firsts().map(|(_, first)| first.since).min()
     }
 
-    /// Forgets a group's entries up to an index.
+    /// Drops a group's entries up to `index`.
     pub(super) fn purge(&mut self, group: u16, index: u64) {
         let Some(appends) = self.groups.get_mut(&group) else { return };
         while let Some(first) = appends.front_mut() {
@@ -97,7 +97,7 @@ impl Held {
         self.groups.remove(&group);
     }
 
-    /// Moves entries into a batch. Whether that was all of them: a batch takes no more when it is large.
+    /// Moves the selected entries into a batch. Returns `false` if the batch filled up first.
     pub(super) fn move_to(&mut self, batch: &mut Batch, wanted: Wanted) -> bool {
         for (group, appends) in &mut self.groups {
             while !batch.is_full()
@@ -112,7 +112,8 @@ impl Held {
         !self.has(wanted)
     }
 
-    /// The last append of a write-ahead log up to which nothing is held. The database may have later ones, too.
+    /// The append number up to which a WAL has no backlog. The database may also have later
+    /// appends.
     pub(super) fn taken(&self, wal: u16) -> u64 {
         let firsts = self.firsts().map(|(_, first)| first.at).filter(|(of, _)| *of == wal);
         let before = firsts.map(|(_, number)| number - 1).min();

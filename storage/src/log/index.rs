@@ -1,4 +1,4 @@
-//! Where the entries of each group lie: in which generation of the log which indexes.
+//! Maps each group's log indexes to the generations that store them.
 
 use std::ops::Range;
 
@@ -11,7 +11,7 @@ pub(super) struct Segment {
     pub(super) generation: u64,
 }
 
-/// One group's entries, oldest first. What is purged is not in here.
+/// The locations of a group's unpurged entries, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GroupIndex {
     segments: Vec<Segment>,
@@ -24,7 +24,6 @@ impl GroupIndex {
         &self.segments
     }
 
-    /// The last purged index.
     pub(super) fn mark(&self) -> Option<u64> {
         self.mark
     }
@@ -37,8 +36,7 @@ impl GroupIndex {
         self.segments.last().map(|segment| segment.last)
     }
 
-    /// Entries `first..=last` stand in a generation, and what was known from `first` on does not
-    /// count any more.
+    /// Records `first..=last` in a generation, discarding all known entries from `first` on.
     pub(super) fn add(&mut self, first: u64, last: u64, generation: u64) {
         let first = first.max(self.mark.map_or(0, |mark| mark.saturating_add(1)));
         if first > last {
@@ -55,7 +53,7 @@ impl GroupIndex {
         }
     }
 
-    /// Nothing is left of `first..=last`; what is before and behind stays.
+    /// Removes `first..=last`, keeping the entries on either side.
     pub(super) fn forget(&mut self, first: u64, last: u64) {
         let before = |s: &Segment| first.checked_sub(1).map(|end| (s.first, s.last.min(end)));
         let behind = |s: &Segment| last.checked_add(1).map(|start| (s.first.max(start), s.last));
@@ -71,7 +69,7 @@ impl GroupIndex {
                 .collect();
     }
 
-    /// Entries `first..=last` stand in a generation, and nowhere else; what is behind them stays.
+    /// Moves `first..=last` to a generation, keeping later entries.
     pub(super) fn insert(&mut self, first: u64, last: u64, generation: u64) {
         self.forget(first, last);
         let first = first.max(self.mark.map_or(0, |mark| mark.saturating_add(1)));
@@ -81,7 +79,7 @@ impl GroupIndex {
         }
     }
 
-    /// Nothing after `index` is left.
+    /// Removes all entries after `index`.
     pub(super) fn truncate(&mut self, index: Option<u64>) {
         let Some(index) = index else {
             self.segments.clear();
@@ -99,7 +97,7 @@ impl GroupIndex {
         }
     }
 
-    /// Nothing up to `index` is left, and never will be.
+    /// Permanently removes all entries up to `index`.
     pub(super) fn purge(&mut self, index: u64) {
         self.mark = Some(self.mark.map_or(index, |mark| mark.max(index)));
         self.segments.retain_mut(|segment| {
@@ -124,7 +122,7 @@ impl GroupIndex {
             .collect()
     }
 
-    /// How many entries a generation holds that are still needed.
+    /// The number of live entries in a generation.
     #[cfg(test)]
     fn live_count(&self, generation: u64) -> u64 {
         let segments = self.segments.iter();
@@ -133,7 +131,7 @@ impl GroupIndex {
 }
 
 impl Segment {
-    /// How many entries it is.
+    /// The number of entries.
     pub(super) fn count(&self) -> u64 {
         self.last - self.first + 1
     }
@@ -151,7 +149,7 @@ mod tests {
     #[derive(Clone, Debug)]
     enum Op {
         Add(u64, u64),
-        /// Everything of the generation that is so far from the youngest goes to a new one.
+        /// Relocates the generation this far behind the newest.
         Carry(u64),
         Truncate(u64),
         Purge(u64),
@@ -167,8 +165,8 @@ mod tests {
     }
 
     proptest! {
-        /// Appends grow at the end, truncation cuts the end, purge the beginning, carrying moves
-        /// parts; the model is a map from index to generation.
+        /// Checks appends, truncations, purges and relocations against a map from index to
+        /// generation.
         #[test]
         fn the_index_is_what_a_map_says(ops in prop::collection::vec(any_op(), 0..40)) {
             let mut index = GroupIndex::default();

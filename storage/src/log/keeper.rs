@@ -1,4 +1,4 @@
-//! Makes, flushes and deletes the keyspaces of the log, beside the lane.
+//! Creates, flushes and deletes log keyspaces in the background.
 
 use std::thread::{Builder, JoinHandle};
 
@@ -9,21 +9,21 @@ use fjall::{
 
 use crate::{database::wait_for_tables, dir::sync_dir, keyspace::log_generation};
 
-/// What is to be done.
+/// A maintenance operation.
 pub(super) enum Job {
-    /// The next generation will need a keyspace.
+    /// Creates a keyspace for the next generation.
     Make,
-    /// Nothing in it is needed, and it was never flushed: make it empty, for another generation.
+    /// Empties an obsolete, never-flushed keyspace for reuse.
     Clear(Keyspace),
-    /// It has been in memory for too long.
+    /// Flushes a keyspace that has been in memory too long.
     Flush(Keyspace),
-    /// Before the next job: wait until all that was flushed is in tables.
+    /// Delays the next job until all flushes have finished.
     Settle,
-    /// Nothing in it is needed.
+    /// Deletes an obsolete keyspace.
     Delete(Keyspace),
 }
 
-/// The thread. Ends when dropped, after what it was given.
+/// The maintenance thread. On drop, it finishes its queue and stops.
 pub(super) struct Keeper {
     jobs: Option<flume::Sender<Job>>,
     made: flume::Receiver<fjall::Result<Keyspace>>,
@@ -31,7 +31,7 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    /// `number` is that of the next keyspace that is made.
+    /// `number` is the next keyspace number.
     pub(super) fn start(database: Database, mut number: u64) -> std::io::Result<Self> {
         let (jobs, inbox) = flume::unbounded();
         let (outbox, made) = flume::unbounded();
@@ -55,7 +55,7 @@ impl Keeper {
         Ok(Self { jobs: Some(jobs), made, thread: Some(thread) })
     }
 
-    /// Ends the thread, after what it was given.
+    /// Finishes the queued jobs and stops the thread.
     pub(super) fn stop(&mut self) {
         self.jobs = None;
         if let Some(thread) = self.thread.take() {
@@ -69,12 +69,12 @@ impl Keeper {
         }
     }
 
-    /// A keyspace that was made or cleared since the last call. An error, of whichever job, is final.
+    /// Returns a newly created or cleared keyspace, if any. An error from any job is fatal.
     pub(super) fn take(&self) -> fjall::Result<Option<Keyspace>> {
         self.made.try_recv().ok().transpose()
     }
 
-    /// Waits for a keyspace that is being made or cleared.
+    /// Waits for a keyspace that is being created or cleared.
     pub(super) fn wait(&self) -> fjall::Result<Keyspace> {
         self.made.recv().unwrap_or(Err(fjall::Error::Poisoned))
     }
@@ -82,7 +82,8 @@ impl Keeper {
 
 fn make(database: &Database, number: u64) -> fjall::Result<Keyspace> {
     let name = format!("{}{number}", log_generation::NAME_PREFIX);
-    // Read by range and short-lived: filters and compression are no use. Rotation is ours.
+    // Entries are short-lived and read by range, so filters and compression do not help. Memtables
+    // are rotated manually.
     let keyspace = database.keyspace(&name, || {
         KeyspaceCreateOptions::default()
             .manual_journal_persist(true)
@@ -90,22 +91,21 @@ fn make(database: &Database, number: u64) -> fjall::Result<Keyspace> {
             .filter_policy(FilterPolicy::disabled())
             .data_block_compression_policy(CompressionPolicy::disabled())
     })?;
-    // fjall leaves it to chance whether its directory survives a power cut.
+    // fjall does not fsync the new directory's parent.
     keyspace.path().parent().map_or(Ok(()), sync_dir)?;
     begin(&keyspace)?;
     Ok(keyspace)
 }
 
-/// After a kill in the middle of it rows may come back, but not the first one: then the keyspace is no
-/// generation, and is deleted at the next start.
+/// A crash during the clear may resurrect rows, but not the header row. The next startup then
+/// deletes the keyspace.
 fn clear(keyspace: &Keyspace) -> fjall::Result<()> {
     keyspace.clear()?;
     begin(keyspace)
 }
 
-/// An empty keyspace has one row, in a table: fjall removes a journal when every keyspace with rows in it
-/// has something younger there, and only when it flushes does it look whether the journal is long enough
-/// for a new one.
+/// Flushes a placeholder row. fjall deletes a journal only when each keyspace in it has a newer row
+/// in a table, and rotates the journal only during a flush.
 fn begin(keyspace: &Keyspace) -> fjall::Result<()> {
     keyspace.insert(log_generation::SPARE_KEY, [])?;
     keyspace.rotate_memtable()?;

@@ -1,4 +1,5 @@
-//! The thread that owns the log database: everything that waits shares one commit, one fsync.
+//! The log thread, which owns the log database. Queued requests share one commit and one fsync
+//! (group commit).
 
 use std::{
     fs::File,
@@ -28,30 +29,29 @@ use crate::{
     idle::OnIdle,
 };
 
-/// How the log database is kept. The defaults suit a node of 2 cores and 4 GiB.
+/// Log database options. The defaults suit a node with 2 cores and 4 GiB.
 #[derive(Clone, Debug)]
 pub struct LogOptions {
-    /// Where; made if it is missing.
+    /// The database directory; created if missing.
     pub path: PathBuf,
-    /// Bytes of entries that may wait in the lane's queue before [`LogFull`]. Default 64 MiB.
+    /// Queued entry bytes at which appends fail with [`LogFull`]. Default 64 MiB.
     pub queue_size_max: usize,
-    /// The size of a generation of the log, after which the next keyspace is begun. Default
-    /// 16 MiB.
+    /// The size at which a new generation starts. Default 16 MiB.
     pub generation_size_max: u64,
-    /// How many bytes of entries may be in memory before old generations are flushed. Default
-    /// 96 MiB, reached only while purging lags that far behind; a restart replays as much.
+    /// Entry bytes in memory before old generations are flushed; also bounds replay on restart.
+    /// Default 96 MiB, reached only when purging lags.
     pub memory_size_max: u64,
-    /// Block cache. The log is read from memory or not at all. Default 4 MiB.
+    /// Block cache size. Nearly all log reads hit memtables. Default 4 MiB.
     pub cache_size: u64,
-    /// Tables that are kept open: there are few. Default 64.
+    /// Maximum open table files. Default 64.
     pub open_count_max: usize,
-    /// How many write-ahead logs there are ([`Wal`]): one for each shard that can write it. Default 0.
+    /// The number of [`Wal`]s: one per shard that can write one. Default 0.
     pub wal_count: u16,
-    /// How long the lane may leave entries alone that are durable there. Default 250 ms.
+    /// How long WAL-backed entries may wait in the log thread's queue. Default 250 ms.
     pub gather_time: Duration,
-    /// When nothing was asked for so long, what is in memory is flushed. Default 10 s.
+    /// Memtables are flushed after this long without requests. Default 10 s.
     pub rest: Duration,
-    /// Called from the lane's thread when it has been idle for that long after that.
+    /// Called on the log thread after one further idle timeout.
     pub on_idle: OnIdle,
 }
 
@@ -73,21 +73,22 @@ impl LogOptions {
     }
 }
 
-/// How often committed positions go into a commit. They are hints: whoever leads next commits the rest again.
+/// How often commit positions are saved. They may be stale, because the next leader commits the
+/// remainder again.
 const HINT_PAUSE: Duration = Duration::from_secs(1);
 
-/// The log lane: see [`LogStorage`].
+/// The on-disk [`LogStorage`]: a handle to the log thread.
 pub struct LogLane {
     inlet: Inlet,
     common: Vec<Arc<Common>>,
-    /// Those that no shard has taken yet.
+    /// WALs not yet claimed by a shard.
     wals: Mutex<Vec<(Wal, File)>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl LogLane {
-    /// Opens the database and starts the thread. `on_fatal` is called once, from that thread or a shard's, if a commit or
-    /// a write fails.
+    /// Opens the database and starts the log thread. If a commit or WAL write fails, `on_fatal` is
+    /// called once, from that thread or a shard.
     pub fn open(options: &LogOptions, on_fatal: OnFatal) -> Result<Self, OpenError> {
         Self::prepare(options, on_fatal)?()
     }
@@ -146,13 +147,13 @@ impl LogLane {
         Ok(Self { inlet, common, wals: Mutex::new(wals), thread: Mutex::new(Some(thread)) })
     }
 
-    /// A write-ahead log that nobody has yet, if one is left ([`LogOptions::wal_count`]), and its file.
+    /// Claims an unused WAL and its file ([`LogOptions::wal_count`]).
     pub fn take_wal(&self) -> Option<(Wal, File)> {
         lock(&self.wals).pop()
     }
 
-    /// Ends the thread after what was handed over so far, and closes the database. Later requests
-    /// are answered [`StorageError::Closed`].
+    /// Finishes the queued requests, stops the thread and closes the database. Later requests fail
+    /// with [`StorageError::Closed`].
     pub fn stop(&self) {
         self.inlet.send(Request::Stop);
         if let Some(thread) = lock(&self.thread).take() {
@@ -224,7 +225,7 @@ impl Drop for LogLane {
     }
 }
 
-/// The thread's side.
+/// The state of the log thread.
 struct Lane {
     store: LogStore,
     wals: Vec<Arc<Common>>,
@@ -232,9 +233,9 @@ struct Lane {
     requests: flume::Receiver<Request>,
     shared: Arc<Shared>,
     alarm: Alarm,
-    /// A request that has to wait for the commit of those before it.
+    /// A request deferred until the previous batch has committed.
     waiting: Option<Request>,
-    /// When the next commit takes committed positions along; `None`: any does.
+    /// When commit positions are next due; `None` means immediately.
     hints_at: Option<Instant>,
     failure: Option<StorageError>,
     stopped: bool,
@@ -244,7 +245,7 @@ struct Lane {
     is_behind: bool,
     rest: Duration,
     on_idle: OnIdle,
-    /// It was told that the lane is idle.
+    /// `on_idle` has been called for this idle period.
     is_idle: bool,
 }
 
@@ -254,13 +255,13 @@ impl Lane {
             if self.failure.is_some() {
                 self.fail(first);
             } else {
-                // Somebody may wait for what the last batch did not take.
+                // Skip the delay after a full batch: the queue may hold urgent requests.
                 if matches!(first, Request::Hold { .. }) && !self.is_behind {
                     self.gather();
                 }
                 self.drain(first);
             }
-            // A read may have shown damage.
+            // A read may have detected corruption.
             self.failure = self.failure.take().or_else(|| self.alarm.raised().cloned());
             self.responses.publish();
             if self.held.since().is_some_and(|since| since.elapsed() >= self.rest) {
@@ -270,7 +271,7 @@ impl Lane {
         self.close();
     }
 
-    /// The next request, waiting for it; `None` when there will be none.
+    /// Blocks for the next request. Returns `None` on shutdown.
     fn next(&mut self) -> Option<Request> {
         if self.stopped {
             return None;
@@ -300,8 +301,8 @@ impl Lane {
         request
     }
 
-    /// Lets entries that others make durable gather in the queue. Nobody wakes this thread meanwhile but who waits for an
-    /// answer.
+    /// Lets WAL-backed entries accumulate until the batch delay expires or an urgent request
+    /// arrives.
     fn gather(&self) {
         let until = Instant::now() + self.gather_time;
         while !self.shared.hurry.swap(false, Ordering::Acquire) {
@@ -313,7 +314,7 @@ impl Lane {
         }
     }
 
-    /// Takes everything that waits, commits it at once and answers it all.
+    /// Commits the queued requests as one batch and completes them.
     fn drain(&mut self, first: Request) {
         let mut done = Vec::new();
         let mut size = 0;
@@ -329,7 +330,7 @@ impl Lane {
         let mut next = Some(first);
         while let Some(request) = next {
             if !self.prepare(&request, &mut batch) || !batch.admits(&request.touches()) {
-                // It must see, or must not mix with, what is not committed yet.
+                // The request depends on, or conflicts with, uncommitted writes.
                 self.waiting = Some(request);
                 break;
             }
@@ -345,12 +346,12 @@ impl Lane {
         }
     }
 
-    /// Adds to the batch what must be in the database before a request is performed, of the entries that only write-ahead
-    /// logs have. `false`: that is more than the batch takes, and the request has to wait.
+    /// Adds the backlog entries that a request depends on to the batch. Returns `false` if they do
+    /// not fit and the request must wait.
     fn prepare(&mut self, request: &Request, batch: &mut Batch) -> bool {
         let wanted = match request {
             Request::Free(place) => Wanted::Upto(*place),
-            // What was truncated must not be brought in after a kill.
+            // Recovery must not replay truncated entries from the WAL.
             Request::Truncate { group, .. } => self.held.beside(*group),
             Request::Append { group, .. }
             | Request::Read { group, .. }
@@ -363,7 +364,7 @@ impl Lane {
         !self.held.has(wanted) || (batch.truncated.is_empty() && self.held.move_to(batch, wanted))
     }
 
-    /// Adds a write to the batch, or answers a read. Gives the size of the request's entries.
+    /// Adds a write to the batch or serves a read. Returns the size of the request's entries.
     fn perform(
         &mut self,
         request: Request,
@@ -440,7 +441,7 @@ impl Lane {
             self.shared.count(begin.elapsed());
         }
         self.shared.written.fetch_add(self.store.written() - before, Ordering::AcqRel);
-        // Before the answers, so that they show that there is room.
+        // Release queue space first, so that callers can retry on completion.
         self.shared.queue_size.fetch_sub(size, Ordering::Relaxed);
         match result {
             Ok(()) => {
@@ -452,7 +453,7 @@ impl Lane {
         }
     }
 
-    /// What the database will have of each write-ahead log.
+    /// Adds advanced WAL checkpoints to the batch.
     fn note_taken(&self, batch: &mut Batch) {
         for wal in &self.wals {
             let taken = self.held.taken(wal.number);
@@ -463,7 +464,7 @@ impl Lane {
     }
 
     fn poison(&mut self, e: &fjall::Error, done: Vec<Done>) {
-        // First the process learns that it must stop, then anyone that something failed.
+        // Notify the node before any caller sees the error.
         let failure = self.alarm.raise(&e.to_string());
         for done in done {
             self.responses.push(done, Err(failure.clone()));
@@ -483,7 +484,7 @@ impl Lane {
         }
     }
 
-    /// Brings everything into the database that only write-ahead logs have.
+    /// Writes the entire WAL backlog to the database.
     fn release(&mut self) {
         let mut is_done = false;
         while self.failure.is_none() && !is_done {

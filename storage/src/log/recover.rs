@@ -1,18 +1,17 @@
-//! Finds out at start what each generation holds.
+//! Rebuilds the log index from the generations at startup.
 //!
-//! Within a generation, what a group appended is one run of indexes, and so is each range that was
-//! carried over from older generations; so two lookups tell a run's ends and nothing is scanned.
-//! Generations are taken from the oldest to the youngest, and the younger one is right:
+//! Within a generation, a group's appended entries are contiguous, and so is each relocated range.
+//! Two seeks therefore find a range without scanning. Generations are processed oldest first, and
+//! the newer one wins:
 //!
-//! - an appended run ends everything that older generations hold from its first index on (there
-//!   was a truncation, or there is nothing);
-//! - a carried range replaces what older generations hold within it, and nothing else.
+//! - An appended range supersedes all older entries from its first index on.
+//! - A relocated range supersedes older entries only within that range.
 //!
 //! ```text
-//!  log-0   1 2 3 4 5 6                                 being cleared: its 5 6 are stale
-//!  log-1               7 8 9
-//!  log-2   . . . . 5 6         carried 5..=6
-//!  log-2                     10 11 12                  appended later
+//! log-0   1 2 3 4 5 6                       being cleared: its 5 and 6 are stale
+//! log-1               7 8 9
+//! log-2   . . . . 5 6                       relocated 5..=6
+//! log-2                     10 11 12        appended later
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,8 +26,7 @@ use crate::{
 
 type Result<T> = std::result::Result<T, StorageError>;
 
-/// Adds what a generation holds to the index, younger generations last. Gives how many entries
-/// that is.
+/// Adds a generation's entries to the index and returns their count. Call it oldest first.
 pub(super) fn generation(
     keyspace: &Keyspace,
     order: u64,
@@ -72,7 +70,7 @@ pub(super) fn generation(
     Ok(count)
 }
 
-/// The carried ranges of each group, ascending.
+/// Each group's relocated ranges, in order.
 fn carried(keyspace: &Keyspace) -> Result<BTreeMap<u16, Vec<(u64, u64)>>> {
     let mut carried: BTreeMap<u16, Vec<(u64, u64)>> = BTreeMap::new();
     for row in keyspace.range(log_carried::ROWS) {
@@ -83,7 +81,7 @@ fn carried(keyspace: &Keyspace) -> Result<BTreeMap<u16, Vec<(u64, u64)>>> {
     Ok(carried)
 }
 
-/// The first and last index from `first` to `last` that the generation holds.
+/// The lowest and highest stored index within `first..=last`.
 fn run(keyspace: &Keyspace, group: u16, first: u64, last: u64) -> Result<Option<(u64, u64)>> {
     let Some((_, first)) = first_entry(keyspace, (group, first), (group, last))? else {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! What is asked of the log lane, and the way there.
+//! The log thread's requests and request queue.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +16,7 @@ use jindou_core::durations::Durations;
 
 use crate::{completion::Done, error::StorageError};
 
-/// With so many bytes waiting the lane looks at what write-ahead logs make durable.
+/// Queued bytes at which WAL-backed entries wake the log thread.
 const GATHER_SIZE_MAX: usize = 1 << 20;
 
 pub(super) enum Request {
@@ -34,7 +34,7 @@ pub(super) enum Request {
         size: usize,
         at: Place,
     },
-    /// A write-ahead log needs its file, up to this append.
+    /// A WAL needs to reuse its space up to this append.
     Free(Place),
     Vote {
         group: u16,
@@ -66,30 +66,30 @@ pub(super) enum Request {
     Stop,
 }
 
-/// An append in a write-ahead log: the number of the log, and its own.
+/// A WAL number and an append number within that WAL.
 pub(super) type Place = (u16, u64);
 
 #[derive(Default)]
 pub(super) struct Shared {
     pub(super) queue_size: AtomicUsize,
-    /// How many commits and records of write-ahead logs there ever were.
+    /// The lifetime count of commits and WAL records.
     pub(super) written: AtomicU64,
-    /// Committed positions that no commit has taken along yet. The lock is held for a swap only.
+    /// Unsaved commit positions. The lock is held only for a swap.
     pub(super) committed: Mutex<BTreeMap<u16, Bytes>>,
     pub(super) fsyncs: Mutex<Durations>,
-    /// Somebody waits for what stands in the queue.
+    /// A caller is waiting for a queued request.
     pub(super) hurry: AtomicBool,
 }
 
 impl Shared {
-    /// Something that was waited for became durable in this time.
+    /// Records the latency of a commit that a caller waited for.
     pub(super) fn count(&self, took: Duration) {
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         lock(&self.fsyncs).count(took_us);
     }
 }
 
-/// Where requests are handed over; every handle has one.
+/// The sending end of the request queue.
 #[derive(Clone)]
 pub(super) struct Inlet {
     pub(super) queue: flume::Sender<Request>,
@@ -99,7 +99,7 @@ pub(super) struct Inlet {
 }
 
 impl Inlet {
-    /// Hands over a request that somebody waits for.
+    /// Submits an urgent request.
     pub(super) fn send(&self, request: Request) {
         if let Err(flume::SendError(request)) = self.queue.send(request) {
             request.refuse();
@@ -107,24 +107,24 @@ impl Inlet {
         self.hurry();
     }
 
-    /// Ends the lane's wait for more that others make durable.
+    /// Ends the log thread's batch delay.
     pub(super) fn hurry(&self) {
         self.shared.hurry.store(true, Ordering::Release);
         self.thread.unpark();
     }
 
-    /// Hands over entries that a write-ahead log makes durable.
+    /// Submits WAL-backed entries.
     pub(super) fn hold(&self, group: u16, entries: Vec<(u64, Bytes)>, at: Place) {
         let size = entries_size(&entries);
         let before = self.shared.queue_size.fetch_add(size, Ordering::Relaxed);
-        // A lane that has stopped needs nothing more.
+        // The log thread may have stopped.
         let _ = self.queue.send(Request::Hold { group, entries, size, at });
         if before < GATHER_SIZE_MAX && before + size >= GATHER_SIZE_MAX {
             self.hurry();
         }
     }
 
-    /// Whether the queue holds as much as it may.
+    /// Whether the queue has reached its size limit.
     pub(super) fn is_full(&self) -> bool {
         self.shared.queue_size.load(Ordering::Relaxed) >= self.queue_size_max
     }
@@ -150,13 +150,13 @@ impl Request {
     }
 }
 
-/// What a request has to do with the uncommitted rest of a batch.
+/// How a request interacts with the uncommitted writes of a batch.
 pub(super) enum Touch {
-    /// Any order within a batch is the same.
+    /// Commutes with the rest of the batch.
     Nothing,
-    /// Adds entries of a group: not in one batch with a truncation of the group.
+    /// Cannot share a batch with a truncation of the group.
     Append(u16),
-    /// Removes or reads entries of a group: what was appended must be committed first.
+    /// Requires the group's earlier appends to be committed.
     Look(u16),
 }
 
@@ -176,7 +176,8 @@ impl Request {
     }
 }
 
-/// What entries count for, in queues and against [`WAL_APPEND_SIZE_MAX`](super::WAL_APPEND_SIZE_MAX).
+/// The size of entries as counted against queue limits and
+/// [`WAL_APPEND_SIZE_MAX`](super::WAL_APPEND_SIZE_MAX).
 pub fn entries_size(entries: &[(u64, Bytes)]) -> usize {
     entries.iter().fold(0usize, |size, (_, entry)| size.saturating_add(entry.len() + 64))
 }

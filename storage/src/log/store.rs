@@ -1,23 +1,21 @@
-//! The log database: generations of entries. Used by the lane's thread only.
+//! The log database, organized in generations. Used only by the log thread.
 //!
 //! ```text
-//!   log-4             log-5          log-6          log-7                       log-8
-//!   [oldest, flushed] [in memory]    [in memory]    [youngest: writes go here]  [the next one]
-//!       │ everything purged                │
-//!       └──► deleted                         └──► cleared when everything is purged, and one of the next
+//! log-4              log-5         log-6         log-7             log-8
+//! [oldest, flushed]  [in memory]   [in memory]   [newest: active]  [spare]
+//!     └─► deleted once purged          └─► cleared and reused once purged
 //! ```
 //!
-//! Entries live for seconds. In one growing keyspace each would be flushed and compacted, and while
-//! fjall installs a new table it keeps writers of that keyspace waiting for half a dozen fsyncs:
-//! measured 86 ms at p99.9 with 1,024 entries in flight. So the log is a row of keyspaces. Writes
-//! go to the youngest, which is not flushed under load; when it is full the next one begins. An older
-//! one of which everything is purged goes as a whole, which costs nothing per entry. Only when purging
-//! lags behind are old generations flushed, to bound the memory and the journals; and the few entries
-//! that keep an old generation alive are carried over to the youngest.
+//! Entries live for seconds. In a single keyspace each would be flushed and compacted, and fjall
+//! blocks that keyspace's writers for about six fsyncs per new table (86 ms at p99.9 with 1,024
+//! entries in flight). So the log is a sequence of keyspaces. Writes go to the newest, which is
+//! never flushed under load. A fully purged generation is dropped at no cost per entry. Old
+//! generations are flushed only when purging lags, to bound memory and journals, and the few
+//! entries that pin one are relocated to the newest.
 //!
-//! fjall keeps all writers waiting while it makes or deletes a keyspace, for some twenty fsyncs each. So
-//! one that was never flushed is cleared and used again. Its old tables stay on disk as long as it does:
-//! after some uses, or when it was flushed, it is deleted.
+//! Creating or deleting a keyspace blocks all writers for about twenty fsyncs, so an unflushed one
+//! is cleared and reused. Clearing leaves old tables on disk, so a keyspace is deleted after a
+//! flush or a limited number of uses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,37 +43,37 @@ use crate::{
     synced::Commits,
 };
 
-/// Never reached: generations are flushed or deleted long before. Beyond it fjall would flush the
-/// youngest one.
+/// The journal size at which fjall would flush the active generation. Generations are flushed or
+/// deleted long before.
 const JOURNAL_SIZE_MAX: u64 = 1 << 30;
-/// A log at rest keeps no more than this in memory.
+/// Maximum unflushed bytes in an idle log.
 const REST_SIZE_MAX: u64 = 1 << 20;
-/// How many keyspaces may wait for their generation.
+/// Maximum number of spare keyspaces.
 const SPARE_COUNT_MAX: usize = 8;
-/// How often a keyspace is used.
+/// Uses of a keyspace before it is deleted.
 const USE_COUNT_MAX: u32 = 100;
-/// With more generations than this, what little is needed of one is carried over.
+/// Above this many generations, sparse ones are relocated.
 const GENERATION_COUNT_CALM: usize = 3;
 
 pub(super) struct LogStore {
     keeper: Keeper,
-    /// By order; the last one is written to.
+    /// Keyed by order; the last is active.
     generations: BTreeMap<u64, Generation>,
-    /// For the next generations.
+    /// Empty keyspaces for future generations.
     spares: Vec<Keyspace>,
-    /// How many more are being made or cleared.
+    /// Spares being created or cleared.
     coming: usize,
-    /// How often each keyspace was used, by number.
+    /// Use count by keyspace ID.
     uses: BTreeMap<u64, u32>,
     groups: BTreeMap<u16, GroupIndex>,
-    /// The rows that every generation begins with.
+    /// Metadata rows, copied into each new generation.
     meta: BTreeMap<(u16, What), Vec<u8>>,
     commits: Commits,
-    /// Bytes since the start.
+    /// Bytes written since startup.
     size_written: u64,
     generation_size_max: u64,
     memory_size_max: u64,
-    // Last, so that everything else has let go of it.
+    // Declared last so that it is dropped last.
     database: Database,
 }
 
@@ -83,9 +81,9 @@ struct Generation {
     keyspace: Keyspace,
     size: u64,
     entry_count: u64,
-    /// What each group has put into it: entries and bytes. Not known of before a restart.
+    /// Entry count and bytes per group. Not recovered after a restart.
     shares: BTreeMap<u16, (u64, u64)>,
-    /// How much had been written when the first of its rows came that is in memory only.
+    /// The value of `size_written` at the first unflushed write.
     unflushed_since: Option<u64>,
     /// Whether entries may be in tables.
     is_flushed: bool,
@@ -104,7 +102,7 @@ impl Generation {
         }
     }
 
-    /// About how many bytes a group's entries are.
+    /// Estimates a segment's size in bytes.
     fn size_of(&self, group: u16, segment: &Segment) -> u64 {
         let (count, size) = match self.shares.get(&group) {
             Some((count, size)) => (*count, *size),
@@ -150,7 +148,7 @@ impl LogStore {
         Ok(store)
     }
 
-    /// Reads meta rows and index from the generations.
+    /// Loads the metadata rows and rebuilds the index.
     fn recover(&mut self) -> Result<(), StorageError> {
         if let Some((_, youngest)) = self.generations.last_key_value() {
             for row in youngest.keyspace.range(log_meta::ROWS) {
@@ -170,18 +168,18 @@ impl LogStore {
         Ok(())
     }
 
-    /// The write-ahead logs that there ever were.
+    /// The state of every WAL ever used.
     pub(super) fn wals(&self) -> Result<BTreeMap<u16, WalRow>, StorageError> {
         let rows = self.meta.iter().filter(|((_, what), _)| *what == What::Wal);
         rows.map(|((number, _), value)| Ok((*number, log_meta::decode_wal(value)?))).collect()
     }
 
-    /// Whether an entry is here, or was purged.
+    /// Whether an entry is stored or already purged.
     pub(super) fn knows(&self, group: u16, index: u64) -> bool {
         self.groups.get(&group).and_then(|known| known.last().max(known.mark())) >= Some(index)
     }
 
-    /// A batch for the youngest generation, which begins with it if the last one is full.
+    /// Starts a batch, in a new generation if the active one is full.
     pub(super) fn batch(&mut self) -> fjall::Result<Batch> {
         while let Some(keyspace) = self.keeper.take()? {
             self.spares.push(keyspace);
@@ -222,7 +220,7 @@ impl LogStore {
         Ok(batch)
     }
 
-    /// Lets go of generations of which nothing is needed; never of the youngest.
+    /// Releases generations without live entries, except the active one.
     fn drop_dead(&mut self) {
         let youngest = self.generations.last_key_value().map(|(order, _)| *order);
         let needed: BTreeSet<u64> = self
@@ -247,9 +245,8 @@ impl LogStore {
         }
     }
 
-    /// Copies what an old generation still holds, if that is little, so that it can be deleted.
-    /// Without this a group with little traffic and a long tail would keep, with a few entries in
-    /// each, every generation that a busy group fills.
+    /// Copies the live entries of the sparsest generation so that it can be released. Otherwise a
+    /// quiet group with a long log would pin every generation that a busy group fills.
     fn carry_over(&self, batch: &mut Batch) -> fjall::Result<()> {
         if self.generations.len() <= GENERATION_COUNT_CALM {
             return Ok(());
@@ -277,25 +274,25 @@ impl LogStore {
         Ok(())
     }
 
-    /// Whether [`Self::rest`] would free memory.
+    /// Whether [`Self::flush_when_idle`] would free memory.
     pub(super) fn is_restless(&self) -> bool {
         let since = self.generations.values().filter_map(|generation| generation.unflushed_since);
         since.min().is_some_and(|since| self.size_written - since > REST_SIZE_MAX)
     }
 
-    /// Nobody writes: what is in memory can be flushed, and the youngest, too.
+    /// Flushes all generations, including the active one.
     pub(super) fn rest(&mut self) {
         self.flush_beyond(0);
-        // fjall lets go of what was flushed when it seals something later, as it does for an empty keyspace. One stays,
-        // so that nobody waits for the tables.
+        // fjall frees flushed memtables only at a later rotation, which preparing a spare triggers.
+        // Keep one spare so that writers need not wait for the flush.
         let spare = if self.spares.len() > 1 { self.spares.pop() } else { None };
         self.coming += 1;
         self.keeper.give(Job::Settle);
         self.keeper.give(spare.map_or(Job::Make, Job::Clear));
     }
 
-    /// Flushes generations that hold rows in memory behind which so much was written since: they
-    /// take memory, and keep all journals from then on.
+    /// Flushes generations whose oldest unflushed row is more than `size_max` written bytes old.
+    /// Such rows use memory and pin all later journals.
     fn flush_beyond(&mut self, size_max: u64) {
         for generation in self.generations.values_mut() {
             if generation.unflushed_since.is_some_and(|since| self.size_written - since > size_max)
@@ -307,13 +304,13 @@ impl LogStore {
         }
     }
 
-    /// Leaves the next start little to bring into tables.
+    /// Flushes so that the next startup has little to replay.
     pub(super) fn close(&mut self) -> fjall::Result<()> {
         self.keeper.stop();
         database::settle(&self.database)
     }
 
-    /// Moves the purge mark of a group; never back.
+    /// Advances a group's purge mark. It never moves backwards.
     pub(super) fn purge(&self, group: u16, index: u64, mark: &[u8], batch: &mut Batch) {
         let stored = self.groups.get(&group).and_then(GroupIndex::mark);
         let known = batch.purged.get(&group).copied().or(stored);
@@ -324,7 +321,7 @@ impl LogStore {
         }
     }
 
-    /// Removes what is committed of the group after `index`.
+    /// Deletes the group's stored entries after `index`.
     pub(super) fn truncate(&self, group: u16, index: Option<u64>, batch: &mut Batch) {
         batch.truncated.insert(group, index);
         let Some(known) = self.groups.get(&group) else {
@@ -429,7 +426,7 @@ impl LogStore {
         self.commits.last()
     }
 
-    /// Makes the batch durable. An error is final.
+    /// Makes the batch durable. Errors are fatal.
     pub(super) fn commit(&mut self, batch: Batch) -> fjall::Result<()> {
         let mut rows = batch.rows;
         let mut size = batch.size;
@@ -473,8 +470,7 @@ impl LogStore {
             let known = self.groups.entry(group).or_default();
             known.add(index, index, batch.order);
         }
-        // Only now is the mark durable: what it covers must not go on the word of a mark that a
-        // power cut takes back.
+        // Release purged entries only now that the purge mark is durable.
         let purged = !batch.purged.is_empty();
         for (group, index) in batch.purged {
             self.groups.entry(group).or_default().purge(index);
@@ -491,11 +487,11 @@ fn key_range(group: u16, part: &Segment) -> std::ops::RangeInclusive<log_entry::
     log_entry::key(group, part.first)..=log_entry::key(group, part.last)
 }
 
-/// The keyspaces of a log that was opened.
+/// The keyspaces found at startup.
 #[derive(Default)]
 struct Found {
     generations: BTreeMap<u64, Generation>,
-    /// Made or cleared for a generation that never began, perhaps not to the end.
+    /// Unused spares, possibly only partly created or cleared.
     others: Vec<Keyspace>,
     next_number: u64,
 }

@@ -11,9 +11,9 @@ use crate::{
     log::{LogFull, LogState, LogStorage},
 };
 
-/// A [`LogStorage`] in memory. Writes are visible at once; they become durable at once
-/// ([`MemoryLog::new`]) or when [`MemoryLog::fsync`] is called ([`MemoryLog::held`]). After
-/// [`MemoryLog::fail`] it takes nothing more, as after a failed fsync.
+/// An in-memory [`LogStorage`]. Writes are visible immediately, and durable either immediately
+/// ([`MemoryLog::new`]) or on [`MemoryLog::fsync`] ([`MemoryLog::with_manual_fsync`]).
+/// [`MemoryLog::fail`] simulates a failed fsync.
 pub struct MemoryLog {
     held: bool,
     inner: Mutex<Inner>,
@@ -99,24 +99,24 @@ impl MemoryLog {
         Self { held: false, inner: Mutex::default() }
     }
 
-    /// A log whose writes are answered, and survive [`MemoryLog::crash`], after
+    /// A log whose writes complete, and survive [`MemoryLog::crash`], only after
     /// [`MemoryLog::fsync`].
     pub fn held() -> Self {
         Self { held: true, inner: Mutex::default() }
     }
 
-    /// Everything handed over is durable now, and answered in order.
+    /// Makes all pending writes durable and completes them in order.
     pub fn fsync(&self) {
         self.fsync_first(usize::MAX);
     }
 
-    /// The first `count` writes that wait are durable now, and answered in order: an fsync covers
-    /// what was written before it began.
+    /// Makes the first `count` pending writes durable and completes them, since an fsync covers
+    /// only earlier writes.
     pub fn fsync_first(&self, count: usize) {
         self.answer_first(count, true);
     }
 
-    /// The same for a disk that says so and has lost them.
+    /// Acknowledges the first `count` pending writes but loses them, like a faulty disk.
     pub fn lose_first(&self, count: usize) {
         self.answer_first(count, false);
     }
@@ -136,18 +136,18 @@ impl MemoryLog {
         responses.publish();
     }
 
-    /// How many writes wait for an fsync.
+    /// The number of writes awaiting an fsync.
     pub fn unsynced_count(&self) -> usize {
         lock(&self.inner).unsynced.len()
     }
 
-    /// The power goes: what was not fsynced is lost, and nobody gets an answer to it.
+    /// Simulates a power loss. Unsynced writes are lost and never complete.
     pub fn crash(&self) {
         self.crash_after(0);
     }
 
-    /// The same, but the first `kept` writes that were not fsynced have reached the disk. It is as
-    /// good as new afterwards.
+    /// Simulates a power loss in which the first `surviving` unsynced writes reach the disk. Clears
+    /// any failure.
     pub fn crash_after(&self, kept: usize) {
         let inner = &mut *lock(&self.inner);
         for (group, write, _) in inner.unsynced.drain(..).take(kept) {
@@ -158,7 +158,7 @@ impl MemoryLog {
         inner.visible = inner.durable.clone();
     }
 
-    /// An old copy is put back: all that is there is what the other one has fsynced by now.
+    /// Simulates restoring a backup: replaces everything with the durable contents of `backup`.
     pub fn restore(&self, copied: &Self) {
         let (durable, written) = {
             let copied = lock(&copied.inner);
@@ -168,12 +168,12 @@ impl MemoryLog {
         *lock(&self.inner) = Inner { visible, durable, written, ..Inner::default() };
     }
 
-    /// An fsync fails: that is the answer to everything that waits, and to all that comes.
+    /// Simulates a failed fsync. All pending and future requests fail.
     pub fn fail(&self, reason: &str) {
         let inner = &mut *lock(&self.inner);
         let error = StorageError::Poisoned { database: "log", reason: reason.into() };
         let mut responses = Responses::default();
-        // What was written may have reached the disk or not: a crash decides.
+        // The next crash decides which of these writes reached the disk.
         for done in inner.unsynced.iter_mut().filter_map(|(_, _, done)| done.take()) {
             responses.push(done, Err(error.clone()));
         }
@@ -181,7 +181,7 @@ impl MemoryLog {
         responses.publish();
     }
 
-    /// Whether it has failed; then `done` has its answer.
+    /// Fails the request if the log is poisoned; otherwise returns the handle.
     fn refuse(&self, done: Done) -> Option<Done> {
         let failure = lock(&self.inner).failure.clone();
         match failure {

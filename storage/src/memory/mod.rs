@@ -1,5 +1,4 @@
-//! Twins of the lanes that keep everything in memory: for tests, and for a simulator that decides
-//! itself when an fsync ends and when the power goes.
+//! In-memory storage for tests and the simulator, which controls fsync completion and power loss.
 
 mod log;
 mod state;
@@ -9,7 +8,7 @@ pub use state::MemoryState;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// A panic elsewhere can't leave these maps half changed, so its mark is ignored.
+/// Ignores poisoning: a panic cannot leave these maps partly updated.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

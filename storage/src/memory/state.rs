@@ -1,4 +1,4 @@
-//! The applied state of all slots, in memory, as typed rows.
+//! The applied state of all Raft groups, in memory as typed rows.
 
 mod export;
 mod read;
@@ -22,8 +22,8 @@ use crate::{
     state::{OpenedSlot, SnapshotReader, StateStorage, chunk},
 };
 
-/// A [`StateStorage`] in memory. Everything is taken over at once, and survives
-/// [`MemoryState::crash_after`] after a sync.
+/// An in-memory [`StateStorage`]. Writes are visible immediately, and survive
+/// [`MemoryState::crash_after`] once synced.
 #[derive(Default)]
 pub struct MemoryState {
     inner: Mutex<Inner>,
@@ -45,7 +45,7 @@ struct Install {
     complete: bool,
 }
 
-/// Rows and position, together.
+/// Applies rows and position together.
 fn take_over(slots: &mut BTreeMap<SlotId, Slot>, persist: Persist) {
     let slot = slots.entry(persist.slot).or_default();
     for row in persist.rows {
@@ -55,14 +55,14 @@ fn take_over(slots: &mut BTreeMap<SlotId, Slot>, persist: Persist) {
 }
 
 impl Inner {
-    /// The first `count` batches that wait are durable.
+    /// Makes the first `count` pending batches durable.
     fn sync(&mut self, count: usize) {
         for persist in self.unsynced.drain(..count.min(self.unsynced.len())) {
             take_over(&mut self.durable, persist);
         }
     }
 
-    /// The slot, empty if nothing is known of it.
+    /// A Raft group's rows; empty for an unknown group.
     fn slot(&mut self, slot: SlotId) -> &Slot {
         self.slots.entry(slot).or_default()
     }
@@ -108,12 +108,12 @@ impl MemoryState {
         Self::default()
     }
 
-    /// How many batches wait for a sync.
+    /// The number of batches awaiting a sync.
     pub fn unsynced_count(&self) -> usize {
         lock(&self.inner).unsynced.len()
     }
 
-    /// The power goes: of what was not synced only the first `kept` batches reached the disk.
+    /// Simulates a power loss in which only the first `surviving` unsynced batches reach the disk.
     pub fn crash_after(&self, kept: usize) {
         let inner = &mut *lock(&self.inner);
         inner.sync(kept);
@@ -122,7 +122,7 @@ impl MemoryState {
         inner.slots = inner.durable.clone();
     }
 
-    /// An old copy is put back: all that is there is what the other one has synced by now.
+    /// Simulates restoring a backup: replaces everything with the durable contents of `backup`.
     pub fn restore(&self, copied: &Self) {
         let durable = lock(&copied.inner).durable.clone();
         *lock(&self.inner) = Inner { slots: durable.clone(), durable, ..Inner::default() };
@@ -155,7 +155,7 @@ impl StateStorage for MemoryState {
     fn snapshot(&self, slot: SlotId, done: Done) {
         let copy = lock(&self.inner).slot(slot).clone();
         let (applied, membership) = (copy.applied, copy.membership.clone());
-        // Many want to know the position only.
+        // Encode lazily: many callers need only the position.
         let mut begun = None;
         let next = move |done: Done| {
             let chunks = match &mut begun {

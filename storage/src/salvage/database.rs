@@ -1,4 +1,4 @@
-//! A read-only view of whatever is intact in a closed fjall database.
+//! A read-only view of the intact parts of a closed fjall database.
 
 use std::{
     cell::Cell,

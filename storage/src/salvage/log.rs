@@ -1,4 +1,4 @@
-//! Collects what is readable of the Raft logs, from the log database and the write-ahead logs.
+//! Collects readable Raft log entries from the log database and the write-ahead logs.
 
 use std::collections::BTreeMap;
 
@@ -74,7 +74,7 @@ fn add_wals(
             Finding::catch(wal::read(&database.path, *number, *row), &mut database.findings)?;
         }
     } else {
-        // The rows that describe the files may be lost or stale, and so may entries that the database took over.
+        // The WAL metadata rows may be lost or stale, and so may checkpointed entries.
         for number in 0..=u16::MAX {
             match wal::stored_salt(&database.path, number)? {
                 Some(salt) => wals.extend([(number, WalRow { salt, ..WalRow::default() })]),

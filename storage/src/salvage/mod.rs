@@ -1,7 +1,8 @@
 //! Offline verification and repair of a data directory (docs/disks.md).
 //!
-//! fjall modifies a database when it opens it, and gives up at the first corrupt block. So the files are read here
-//! directly, and a repair writes new databases beside the originals. The caller knows Raft, and supplies the [`Plan`].
+//! fjall modifies a database on open and fails at the first corrupt block, so the files are read
+//! directly (`fjall_internals`). A repair writes new databases next to the originals. The caller
+//! understands Raft and supplies the [`RebuildPlan`].
 
 pub(crate) mod blob;
 mod database;
@@ -71,7 +72,7 @@ impl Finding {
         Self { path: path.to_owned(), reason: reason.into() }
     }
 
-    /// Records the corruption that a startup check reports; other errors pass.
+    /// Records corruption reported by a startup check, and propagates other errors.
     fn catch<T>(
         result: std::result::Result<T, OpenError>,
         findings: &mut Vec<Self>,
@@ -87,10 +88,10 @@ impl Finding {
     }
 }
 
-/// What the rebuilt databases hold besides the salvaged rows.
+/// The Raft state to write along with the salvaged rows.
 #[derive(Default)]
 pub struct Plan {
-    /// The applied position and membership of each slot.
+    /// The applied position and membership of each Raft group.
     pub positions: BTreeMap<SlotId, (LogId, Bytes)>,
     pub logs: BTreeMap<u16, GroupLog>,
 }
@@ -139,7 +140,7 @@ impl Salvage {
         Table::ALL.into_iter().filter(is_affected).map(Table::name).collect()
     }
 
-    /// Whether the next start replaces the slot's rows with a received snapshot.
+    /// Whether the next startup will replace the group's rows with a received snapshot.
     pub fn has_pending_snapshot(&self, slot: SlotId) -> bool {
         self.dir.install().join(format!("{}.whole", slot.0)).exists()
     }

@@ -75,7 +75,7 @@ fn write_state(path: &Path, from: &Database, found: &Inventory, plan: &Plan) -> 
     for table in Table::ALL {
         keyspaces.push((table, target.keyspace(table.name(), || table_options(table))?));
     }
-    // A position must not be older than its slot's rows.
+    // A position must not be older than its Raft group's rows.
     keyspaces.sort_by_key(|(table, _)| *table == Table::Applied);
     for (table, keyspace) in keyspaces {
         let mut ingestion = keyspace.start_ingestion()?;
@@ -147,16 +147,17 @@ fn drop_lost_references(row: &mut Row, found: &Inventory) -> bool {
     true
 }
 
-/// Keeps a slot's queue of webhook events dense. Lost events become empty ones, which delivery skips.
+/// Keeps a Raft group's webhook queue free of gaps. Lost events become empty ones, which delivery
+/// skips.
 struct EventQueue {
     slot: SlotId,
-    /// What the queue's head row promises and is not written yet.
+    /// Event numbers that the head row declares and that are not yet written.
     numbers: Range<u64>,
     total: u64,
 }
 
 impl EventQueue {
-    /// Writes what is missing before a row. `false`: it is an event outside its queue.
+    /// Fills the gap before a row. Returns `false` for an event outside its queue's range.
     fn admits(&mut self, slot: SlotId, row: &Row, sink: Sink<'_>) -> Result<bool> {
         if let Row::NoticeHead(head) = row {
             self.fill_before(u64::MAX, sink)?;

@@ -1,4 +1,4 @@
-//! Takes stock of the readable rows of the state database, and of what they show to be missing.
+//! Inventories the readable rows of the state database and infers which are missing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,12 +19,12 @@ use super::{
 };
 use crate::keyspace::{self, Stored, Table, message, run};
 
-/// What is known of one slot.
+/// The salvaged state of one Raft group.
 #[derive(Clone, Debug, Default)]
 pub struct SlotState {
     pub applied: Option<LogId>,
     pub membership: Option<Bytes>,
-    /// The highest index of this slot's log that any row refers to.
+    /// The highest index in this group's log that any row refers to.
     pub last_index: u64,
     /// Rows are newer than `applied`, so replaying the log from there would apply entries twice.
     pub is_position_stale: bool,

@@ -1,4 +1,4 @@
-//! Replaces the databases of a data directory with rebuilt ones, so that an interruption leaves the old or the new.
+//! Atomically replaces the databases of a data directory with rebuilt ones.
 //!
 //! ```text
 //! repair.tmp/new/      being built; discarded after an interruption
@@ -7,7 +7,7 @@
 //! before-repair-N/     was repair.swap/: the original files
 //! ```
 //!
-//! Whatever locks the directory next completes a committed swap.
+//! The next process to lock the directory completes a committed swap.
 
 use std::{
     fs, io,

@@ -19,11 +19,11 @@ use crate::bad_blocks;
 const HEADER_SIZE: usize = Header::serialized_len();
 const WINDOW_SIZE: usize = 64 << 10;
 
-/// Holds no descriptor between reads: all tables of a keyspace are merged at once.
+/// Keeps no descriptor open between reads, because all tables of a keyspace are merged together.
 pub(super) struct TableRows {
     path: PathBuf,
     base_seqno: u64,
-    /// Bytes from `window_offset` on, of which `consumed` are done with.
+    /// Buffered bytes starting at `window_offset`; the first `consumed` have been parsed.
     window: Vec<u8>,
     window_offset: u64,
     consumed: usize,

@@ -1,4 +1,4 @@
-//! Channels, with how many stand on their lists and their last message.
+//! Channel scans, including list sizes and the last message.
 
 use jindou_core::{
     channel_info::List,
@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// Channels by the time when they were made.
+/// Channels in creation-time order.
 pub(super) fn page(
     page: &Page<'_>,
     made: Made,
@@ -50,7 +50,7 @@ pub(super) fn page(
     Ok(ScanPage { rows: ScanRows::Channels(channels), next })
 }
 
-/// The channels of one id, of any type: there are not more than 256.
+/// The channels with this ID, across all 256 types.
 pub(super) fn of(page: &Page<'_>, id: &str, filter: &ChannelFilter) -> Result<ScanPage> {
     let mut budget = Budget::new(usize::MAX);
     let mut channels = Vec::new();
@@ -60,7 +60,7 @@ pub(super) fn of(page: &Page<'_>, id: &str, filter: &ChannelFilter) -> Result<Sc
     Ok(ScanPage { rows: ScanRows::Channels(channels), next: None })
 }
 
-/// A channel, if it has flags and passes the filter. What costs most is looked at last.
+/// Summarizes a channel if it exists and matches the filter. Cheap checks come first.
 fn summary(
     page: &Page<'_>,
     channel: ChannelId,

@@ -1,4 +1,4 @@
-//! Conversations of all users, in the order of their keys, as v2 pages them: by count.
+//! Scans all users' conversations in key order, with offset pagination as in v2.
 
 use jindou_core::{
     row::Row,

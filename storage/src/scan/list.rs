@@ -1,4 +1,4 @@
-//! Who stands on a list of a channel.
+//! Scans one of a channel's lists.
 
 use std::ops::Bound;
 
@@ -39,7 +39,7 @@ pub(super) fn page(
     Ok(ScanPage { rows: ScanRows::List(items), next: next.and_then(|key| cursor(&key)) })
 }
 
-/// How many stand on a list.
+/// The number of items in a list.
 pub(super) fn count(page: &Page<'_>, channel: &ChannelId, which: List) -> Result<u64> {
     let prefix = list::key(page.slot, channel, which, "")?;
     let range = KeyRange::new(Bound::Included(prefix.clone()), end_of(&prefix));

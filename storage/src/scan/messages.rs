@@ -1,9 +1,8 @@
-//! Messages of one channel, and of all channels of a slot.
+//! Message scans over one channel or all channels of a Raft group.
 //!
-//! Nothing is kept in the order of message ids across channels. A search over all of them goes from
-//! channel to channel and reads in each only what can still be among the best: within a channel ids
-//! grow with the seq, but for those of sends that were under way at the same time. One id is not sought that way:
-//! hints know its seq.
+//! No index orders messages by ID across channels. A cross-channel scan visits each channel and
+//! reads only messages that can still reach the top results: within a channel, IDs increase with
+//! seq, except among concurrent sends. An exact ID is looked up in the message index instead.
 
 use std::ops::Bound;
 
@@ -18,16 +17,17 @@ use jindou_core::{
 use super::{Budget, KeyRange, Page, Result, cursor, end_of};
 use crate::keyspace::{Table, message, sent};
 
-/// By how many places a message may stand away from where its id belongs.
+/// How many positions a message may be out of ID order.
 const DISORDER_MAX: u64 = 64;
-/// The same in time: sends wait some seconds at most, and clocks of nodes agree to a second.
+/// The same tolerance in time. Sends wait a few seconds at most, and node clocks agree within a
+/// second.
 const DISORDER_MS_MAX: i64 = 60_000;
-/// The bits of an id below its milliseconds.
+/// The number of ID bits below the millisecond timestamp.
 const ID_TIME_SHIFT: u32 = 22;
-/// What a seek counts for, in rows.
+/// The cost of a seek, in rows.
 const SEEK_COST: usize = 8;
 
-/// What is wanted, and in which order.
+/// The filter and sort order.
 pub(super) struct Wanted<'a> {
     pub(super) newest_first: bool,
     pub(super) filter: &'a MessageFilter,
@@ -79,7 +79,7 @@ pub(super) fn of_channel(
     Ok(ScanPage { rows: ScanRows::Messages(found), next: next.and_then(|key| cursor(&key)) })
 }
 
-/// Messages of all channels with `above < id < below`: the best of those that this page has seen.
+/// The top messages with `above < id < below` among those this page examines, across channels.
 pub(super) fn page(
     page: &Page<'_>,
     between: (i64, i64),
@@ -106,12 +106,12 @@ struct Search<'a> {
     page: &'a Page<'a>,
     wanted: &'a Wanted<'a>,
     count_max: usize,
-    /// Only what lies between can be among the best.
+    /// Exclusive ID bounds, narrowed as results accumulate.
     above: i64,
     below: i64,
-    /// Where one id is wanted: at which seqs it may stand.
+    /// Candidate seqs when searching for one ID.
     seqs: Option<Vec<u64>>,
-    /// The best so far, in order.
+    /// The top results so far, in order.
     found: Vec<SharedMessage>,
     budget: Budget,
 }
@@ -128,7 +128,7 @@ impl<'a> Search<'a> {
         Ok(Self { page, wanted, count_max, above, below, seqs, found: Vec::new(), budget })
     }
 
-    /// All channels from a key on. Gives the key to go on after.
+    /// Scans all channels from a key on. Returns the resume key.
     fn channels(&mut self, mut from: Bound<Vec<u8>>) -> Result<Option<Vec<u8>>> {
         let slot = self.page.slot.0.to_be_bytes();
         loop {
@@ -142,7 +142,7 @@ impl<'a> Search<'a> {
             }
             let end = last_key(self.page, &channel)?;
             if !self.budget.may_look() {
-                // Resumed here, the channel has nothing left in either direction.
+                // This cursor marks the channel as exhausted in the scan direction.
                 let done = if self.wanted.newest_first { 0 } else { u64::MAX };
                 return message::key(self.page.slot, &channel, done).map(Some);
             }
@@ -150,11 +150,11 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// One channel, after a seq if there is one. Gives where it stopped before it was through.
+    /// Scans one channel, optionally after a seq. Returns a resume key if it stops early.
     fn channel(&mut self, channel: &ChannelId, after: Option<u64>) -> Result<Option<Vec<u8>>> {
         self.budget.look(SEEK_COST);
         if let Some(seqs) = self.seqs.clone() {
-            // A channel that a page has ended with was looked at.
+            // The previous page already examined the channel it ended on.
             return self
                 .look_at(channel, seqs.into_iter().filter(|_| after.is_none()))
                 .map(|()| None);
@@ -182,7 +182,7 @@ impl<'a> Search<'a> {
             };
             let is_taken = !too_far && !not_yet && filter.takes(&message);
             if !self.budget.may_look() || is_taken && !self.budget.take(size(&message)) {
-                // At least one was looked at in this page, so that it does not stand still.
+                // This page has examined at least one row, so the scan makes progress.
                 let stopped = before.or(after);
                 return match stopped {
                     Some(seq) => message::key(self.page.slot, channel, seq).map(Some),
@@ -196,14 +196,14 @@ impl<'a> Search<'a> {
                 break;
             }
             if is_taken {
-                // When enough are found the bound moves, and what follows is missed.
+                // A full result set narrows the bound, so later rows count as misses.
                 self.keep(message);
             }
         }
         Ok(None)
     }
 
-    /// Single messages of a channel.
+    /// Examines individual seqs of a channel.
     fn look_at(&mut self, channel: &ChannelId, seqs: impl Iterator<Item = u64>) -> Result<()> {
         for seq in seqs {
             let key = message::key(self.page.slot, channel, seq)?;
@@ -217,7 +217,7 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// A key of a channel from which nothing of it is passed over.
+    /// A cursor that resumes at the start of the channel.
     fn before(&self, channel: &ChannelId) -> Result<Vec<u8>> {
         let seq = if self.wanted.newest_first { u64::MAX } else { 0 };
         message::key(self.page.slot, channel, seq)
@@ -238,7 +238,7 @@ impl<'a> Search<'a> {
         Ok(Some((oldest, newest)))
     }
 
-    /// The rows of a channel in which what is wanted can stand.
+    /// The key range of a channel that can contain matches.
     fn span(
         &mut self,
         channel: &ChannelId,
@@ -268,7 +268,7 @@ impl<'a> Search<'a> {
         Ok(KeyRange::new(Bound::Included(key(first)?), Bound::Included(key(last)?)))
     }
 
-    /// About the first seq whose id is not below `id`.
+    /// Binary-searches for approximately the first seq whose ID is at least `id`.
     fn place_of(
         &mut self,
         channel: &ChannelId,
@@ -292,7 +292,7 @@ impl<'a> Search<'a> {
         Ok(first)
     }
 
-    /// Keeps a message, and no more than are wanted.
+    /// Inserts a result, evicting the worst one beyond the limit.
     fn keep(&mut self, message: SharedMessage) {
         let newest_first = self.wanted.newest_first;
         let place = self.found.partition_point(|other| {
@@ -319,7 +319,7 @@ fn last_key(page: &Page<'_>, channel: &ChannelId) -> Result<Vec<u8>> {
     message::key(page.slot, channel, u64::MAX)
 }
 
-/// The last seq that can be of the wanted sender; `None`: it has sent nothing here.
+/// The highest seq that can match the sender filter; `None` if that sender has no messages here.
 fn last_of_sender(
     page: &Page<'_>,
     channel: &ChannelId,

@@ -1,9 +1,8 @@
-//! Answers a page of a search over the rows of one slot (see [`jindou_core::scan`]), from whatever
-//! keeps rows in the order of their keys.
+//! Paginated scans of one Raft group's rows (see [`jindou_core::scan`]), over any ordered row
+//! source.
 //!
-//! Every page has three bounds: rows, bytes and rows looked at. When one is reached the page ends
-//! with the key to go on after, so that a slot of any size is read in small steps, and other reads
-//! have their turn between two of them.
+//! A page is limited in rows returned, bytes and rows examined. At any limit it ends with a cursor,
+//! so large groups are read in small steps that interleave with other reads.
 
 mod channels;
 mod conversations;
@@ -29,35 +28,35 @@ use crate::{
     },
 };
 
-/// How many rows one page looks at: some 10 ms.
+/// Rows examined per page: about 10 ms of work.
 pub(crate) const LOOK_COUNT_MAX: usize = 20_000;
-/// How many bytes a page may have; the first row always fits.
+/// Maximum bytes per page. The first row always fits.
 pub(crate) const PAGE_SIZE_MAX: usize = 2 << 20;
 
 type Result<T> = std::result::Result<T, StorageError>;
 
 /// Keys in order.
 pub(crate) type Keys<'a> = Box<dyn DoubleEndedIterator<Item = Result<UserKey>> + 'a>;
-/// Rows in the order of their keys.
+/// Rows in key order.
 pub(crate) type RowsOf<'a> = Box<dyn DoubleEndedIterator<Item = Result<(UserKey, UserValue)>> + 'a>;
 
-/// A range of keys; never one that ends before it begins.
+/// A key range whose start does not exceed its end.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyRange(pub(crate) (Bound<Vec<u8>>, Bound<Vec<u8>>));
 
-/// Whoever keeps rows in the order of their keys.
+/// An ordered store of rows.
 pub(crate) trait Source {
-    /// The keys of a range; values that lie elsewhere are not read. Of a run of messages only the last key is among them.
+    /// The keys in a range, without reading blobs. A message run yields only its last key.
     fn keys(&self, table: Table, range: KeyRange) -> Keys<'_>;
     /// The rows of a range.
     fn rows(&self, table: Table, range: KeyRange) -> RowsOf<'_>;
     /// One value.
     fn value(&self, table: Table, key: &[u8]) -> Result<Option<UserValue>>;
-    /// The seqs at which a message of this id may stand, in whichever channel.
+    /// Candidate seqs for a message ID, in any channel.
     fn seqs_of(&self, slot: SlotId, id: i64) -> Result<Vec<u64>>;
 }
 
-/// A page of a search.
+/// Reads one page of a scan.
 pub(crate) fn page(source: &dyn Source, scan: &Scan) -> Result<ScanPage> {
     let request = Page { source, slot: scan.slot, after: scan.after.as_deref() };
     let budget = Budget::new(scan.count_max.max(1));
@@ -83,7 +82,7 @@ pub(crate) fn page(source: &dyn Source, scan: &Scan) -> Result<ScanPage> {
     }
 }
 
-/// What a page is made from.
+/// The inputs of one page.
 struct Page<'a> {
     source: &'a dyn Source,
     slot: SlotId,
@@ -91,7 +90,7 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    /// The key to go on after. It is one of ours: what it points at lies in `prefix`.
+    /// The resume key, validated to start with `prefix`.
     fn cursor(&self, prefix: &[u8]) -> Result<Option<Vec<u8>>> {
         match self.after {
             Some(after) if after.starts_with(prefix) => Ok(Some(after.to_vec())),
@@ -100,7 +99,7 @@ impl Page<'_> {
         }
     }
 
-    /// Rows by the time when they were made.
+    /// Index keys in creation-time order.
     fn dated(
         &self,
         kind: Kind,
@@ -108,7 +107,7 @@ impl Page<'_> {
     ) -> Result<Box<dyn Iterator<Item = Result<UserKey>> + '_>> {
         let prefix = dated::prefix(self.slot, kind);
         let cursor = self.cursor(&prefix)?;
-        // Before the first key of the next nanosecond, from the last of this one.
+        // Both time bounds are exclusive.
         let low = Bound::Included(match made.after_ns {
             ..0 => prefix.clone(),
             after => dated::time_prefix(self.slot, kind, after.saturating_add(1)),
@@ -131,7 +130,7 @@ impl Page<'_> {
     }
 }
 
-/// What a page may still take.
+/// The remaining limits of a page.
 struct Budget {
     rows: usize,
     size: usize,
@@ -144,17 +143,17 @@ impl Budget {
         Self { rows: count_max, size: PAGE_SIZE_MAX, looks: LOOK_COUNT_MAX, is_empty: true }
     }
 
-    /// Whether another row may be looked at.
+    /// Whether another row may be examined.
     fn may_look(&self) -> bool {
         self.rows > 0 && self.looks > 0
     }
 
-    /// So many rows were looked at.
+    /// Charges for examined rows.
     fn look(&mut self, count: usize) {
         self.looks = self.looks.saturating_sub(count);
     }
 
-    /// Takes a row of so many bytes, if there is room.
+    /// Reserves space for a row, if it fits.
     fn take(&mut self, size: usize) -> bool {
         let fits = self.rows > 0 && (self.is_empty || size <= self.size);
         if fits {
@@ -167,7 +166,7 @@ impl Budget {
 }
 
 impl KeyRange {
-    /// A range; `None` when nothing can lie in it.
+    /// Returns `None` if the range is empty.
     fn new(from: Bound<Vec<u8>>, to: Bound<Vec<u8>>) -> Option<Self> {
         let holds = match (&from, &to) {
             (Bound::Unbounded, _) | (_, Bound::Unbounded) => true,
@@ -191,7 +190,7 @@ impl KeyRange {
     }
 }
 
-/// Where the keys that begin with `prefix` end.
+/// The upper bound of keys with this prefix.
 fn end_of(prefix: &[u8]) -> Bound<Vec<u8>> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -203,12 +202,12 @@ fn end_of(prefix: &[u8]) -> Bound<Vec<u8>> {
     Bound::Unbounded
 }
 
-/// A cursor that stands on this key.
+/// A cursor that resumes after this key.
 fn cursor(key: &[u8]) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(key))
 }
 
-/// Of several rows of one thing: when the first was made, and the last changed.
+/// The earliest creation time and the latest update time.
 fn together(all: impl Iterator<Item = Times>) -> Times {
     all.reduce(|a, b| Times {
         created_ns: a.created_ns.min(b.created_ns),

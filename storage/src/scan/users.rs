@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// Users by when their first device came.
+/// Users ordered by their first device registration.
 pub(super) fn page(page: &Page<'_>, made: Made, mut budget: Budget) -> Result<ScanPage> {
     let mut users = Vec::new();
     let mut last = None;
@@ -32,7 +32,7 @@ pub(super) fn page(page: &Page<'_>, made: Made, mut budget: Budget) -> Result<Sc
             return Err(StorageError::corrupt(dated::NAME, "key"));
         };
         if let Some(mut user) = user(page, uid)? {
-            // Pages are turned by it.
+            // Pagination uses this timestamp.
             user.times.created_ns = created_ns;
             if !budget.take(user.uid.len() + 64) {
                 next = last;
@@ -61,7 +61,7 @@ fn user(page: &Page<'_>, uid: Name) -> Result<Option<UserSummary>> {
     Ok(Some(UserSummary { uid, times, device_count }))
 }
 
-/// There are not more than 256.
+/// Returns at most 256 devices.
 fn all_devices(page: &Page<'_>, uid: &str) -> Result<Vec<(u8, Device)>> {
     let range = KeyRange::of(&device::prefix(page.slot, uid)?);
     page.source
@@ -84,7 +84,7 @@ fn shown(uid: Name, device_flag: u8, device: &Device) -> DeviceSummary {
     }
 }
 
-/// Devices by when they were registered.
+/// Devices in registration order.
 pub(super) fn devices(
     page: &Page<'_>,
     made: Made,

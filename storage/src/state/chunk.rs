@@ -1,13 +1,13 @@
-//! Snapshot chunks: a slot's rows on their way to another node.
+//! The snapshot chunk format.
 //!
 //! ```text
-//! chunk  magic "JDSN" | version u8 = 1 | last u8: 0 or 1 | slot u16 | ordinal u32 | crc u32
-//!        | rows
+//! chunk  magic "JDSN" | version u8 = 1 | last u8: 0 or 1 | raft group u16 | ordinal u32
+//!        | crc u32 | rows
 //! row    table u8 | key size u32 | value size u32 | key | value
 //! ```
 //!
-//! The CRC-32 covers the rows and everything before it. Tables come in the order of
-//! `Table::ALL`, rows in the order of their keys: equal states give equal chunks.
+//! The CRC-32 covers the header and rows. Rows are ordered by `Table::ALL`, then by key, so equal
+//! states produce equal chunks.
 
 use bytes::Bytes;
 use jindou_core::id::SlotId;
@@ -21,9 +21,9 @@ use crate::{
 const MAGIC: &[u8; 4] = b"JDSN";
 const VERSION: u8 = 1;
 const HEAD_SIZE: usize = 16;
-/// A chunk is closed when it has grown to this.
+/// The target chunk size.
 const CHUNK_SIZE: usize = 1 << 20;
-/// No chunk is larger: the target and one row of the largest size there is.
+/// Hard limit: covers the target size plus the largest possible row.
 pub(crate) const CHUNK_SIZE_MAX: usize = 64 << 20;
 
 /// Puts rows into chunks.
@@ -38,7 +38,7 @@ impl ChunkWriter {
         Self { slot, ordinal: 0, rows: Writer::with_capacity(CHUNK_SIZE) }
     }
 
-    /// Adds a row; gives a chunk when one is full.
+    /// Adds a row. Returns the chunk if it is now full.
     pub(crate) fn add(&mut self, table: Table, key: &[u8], value: &[u8]) -> Option<Bytes> {
         let rows = std::mem::replace(&mut self.rows, Writer::with_capacity(0));
         self.rows =
@@ -77,7 +77,7 @@ fn checksum(head: &[u8], rows: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// A row of a chunk, checked.
+/// A validated row of a chunk.
 pub(crate) struct ChunkRow<'a> {
     pub(crate) table: Table,
     pub(crate) key: &'a [u8],
@@ -85,7 +85,7 @@ pub(crate) struct ChunkRow<'a> {
     pub(crate) stored: Stored,
 }
 
-/// A chunk, checked: whole, of that slot, the `ordinal`th.
+/// A chunk whose checksum, Raft group and ordinal have been validated.
 pub(crate) struct Chunk<'a> {
     pub(crate) rows: Vec<ChunkRow<'a>>,
     pub(crate) last: bool,

@@ -1,5 +1,5 @@
-//! Hands a slot out in chunks, from a thread of its own: reading a large slot must hold up
-//! neither the lane nor other reads.
+//! Exports a Raft group in chunks on a dedicated thread, so that a large group blocks neither the
+//! state thread nor other reads.
 
 use std::thread::Builder;
 
@@ -12,7 +12,7 @@ use crate::{
     error::StorageError,
 };
 
-/// Begins an export. The thread ends with the reader that is given out.
+/// Starts an export. The thread exits when the returned reader is dropped.
 pub(super) fn snapshot(reader: Reader, slot: SlotId) -> Result<SnapshotReader, StorageError> {
     let (applied, membership) = reader.alarm().heed(reader.applied(slot))?;
     let (orders, inbox) = flume::unbounded::<Done>();
@@ -66,7 +66,7 @@ where
     }
 }
 
-/// Hashes a slot, on a thread of its own.
+/// Hashes a Raft group on a dedicated thread.
 pub(super) fn hash(reader: Reader, slot: SlotId, done: Done) {
     let thread = Builder::new().name("hash".into());
     let mut done = Some(done);

@@ -1,4 +1,4 @@
-//! One number for all rows of a slot.
+//! The hash of a Raft group's rows, used to compare replicas.
 
 use std::hash::Hasher as _;
 
@@ -6,7 +6,7 @@ use siphasher::sip128::{Hasher128 as _, SipHasher24};
 
 use crate::keyspace::Table;
 
-/// SipHash-2-4 of 128 bits, with the key zero, over tables, keys and values with their sizes.
+/// 128-bit SipHash-2-4 with a zero key, over table codes and length-prefixed keys and values.
 #[derive(Default)]
 pub(crate) struct StateHash(SipHasher24);
 

@@ -1,15 +1,15 @@
-//! Receives snapshots that are to replace a slot's rows.
+//! Receives snapshots and commits them for installation.
 //!
 //! ```text
-//! chunks ──► install/<slot>, synced ──► install/<slot>.whole ──► the rows are replaced
-//!            (old rows stay)                                     (`replacement.rs`), the file goes
+//! chunks ──► install/<group>, synced ──► install/<group>.whole ──► rows replaced,
+//!            (old rows remain)           (commit point)            file deleted
 //! ```
 //!
-//! A crash before the file is renamed leaves the old rows, and the file is thrown away at the next
-//! start. After a crash behind it the next start finds the file, and replaces the rows again.
+//! After a crash before the rename, startup discards the file. After a later crash, it restarts the
+//! replacement (`replacement.rs`).
 //!
-//! A snapshot needs its size twice: the rows come beside the file. One for which there is not so much
-//! room is given up as soon as that shows; whoever sends it tries again.
+//! An install needs twice the snapshot's size, for the file and the rows. It is aborted as soon as
+//! space runs short, and the sender retries.
 
 use std::{
     collections::BTreeMap,
@@ -33,25 +33,25 @@ use crate::{
     volume::Volume,
 };
 
-/// How the name of a snapshot ends that replaces its slot's rows.
+/// The file extension of a committed snapshot.
 const WHOLE: &str = "whole";
-/// A file is synced each time that so much has come, so that no single sync takes long.
+/// Bytes between fsyncs, which keeps each one short.
 const SYNC_SIZE: u64 = 8 << 20;
-/// One that did not fit is not begun again for so long, unless there is more room by then.
+/// How long a snapshot that did not fit is rejected up front, unless space is freed.
 const REFUSAL: Duration = Duration::from_secs(600);
-/// Whoever has sent nothing more for so long sends no more.
+/// A transfer without a chunk for this long is considered abandoned.
 const SILENCE_MAX: Duration = Duration::from_secs(600);
 
-/// Tells what is known of the disk at a path.
+/// Queries the disk space at a path.
 type Look = dyn Fn(&Path) -> io::Result<Volume> + Send;
 
-/// Snapshots that are being received, and those that replace their slots' rows.
+/// Snapshots being received or installed.
 pub(super) struct Installs {
     path: PathBuf,
     volume: Box<Look>,
     open: BTreeMap<SlotId, Receiving>,
     replacing: BTreeMap<SlotId, Replacement>,
-    /// Of those that did not fit: the least size, and when it was seen.
+    /// Snapshots that did not fit: a lower bound on their size, and the time of rejection.
     too_large: BTreeMap<SlotId, (u64, Instant)>,
 }
 
@@ -61,12 +61,11 @@ struct Receiving {
     size: u64,
     synced_size: u64,
     complete: bool,
-    /// When the last chunk came.
     heard_at: Instant,
 }
 
 impl Installs {
-    /// Takes up what a crash interrupted, and clears away what never came to its end.
+    /// Resumes committed installs and deletes incomplete transfers.
     pub(super) fn open(path: &Path, store: &StateStore) -> Result<Self, OpenError> {
         let at = |path: &Path| {
             let path = path.to_owned();
@@ -108,7 +107,7 @@ impl Installs {
         self.file_of(slot).with_extension(WHOLE)
     }
 
-    /// Builds of before had rows for what the names of files say now.
+    /// Converts the install marker rows of older formats to file names.
     fn heed_old_marks(&self, store: &StateStore) -> Result<(), StorageError> {
         let Some(marks) = store.old_install_marks().map_err(read_error)? else {
             return Ok(());
@@ -124,7 +123,7 @@ impl Installs {
         store.delete(marks).map_err(read_error)
     }
 
-    /// From now on the slot's rows are those of the file, whatever happens.
+    /// The commit point: from here on, the install completes even after a crash.
     fn name_whole(&self, slot: SlotId) -> io::Result<()> {
         fs::rename(self.file_of(slot), self.whole_file_of(slot))?;
         sync_dir(&self.path)
@@ -158,7 +157,7 @@ impl Installs {
         Ok(())
     }
 
-    /// A sender may have died half-way. What came of it would keep its room until the next start.
+    /// Frees the disk space of transfers whose sender may have crashed.
     fn give_up_silent(&mut self) {
         let is_silent = |receiving: &Receiving| receiving.heard_at.elapsed() > SILENCE_MAX;
         let silent = self.open.iter().filter(|(_, receiving)| is_silent(receiving));
@@ -166,7 +165,7 @@ impl Installs {
         silent.into_iter().for_each(|slot| self.give_up(slot));
     }
 
-    /// Takes the next chunk. An error gives the install up.
+    /// Adds the next chunk. An error aborts the install.
     pub(super) fn chunk(&mut self, slot: SlotId, bytes: &[u8]) -> Result<(), StorageError> {
         let size = self.open.get(&slot).ok_or_else(not_begun)?.size + bytes.len() as u64;
         let has_room = self.look_for_room(2 * bytes.len() as u64);
@@ -182,8 +181,8 @@ impl Installs {
         result
     }
 
-    /// Whether the rows of all snapshots that are here find room, and `more` bytes. They do where the
-    /// system does not say how much there is.
+    /// Checks for space for the rows of all pending snapshots plus `more` bytes. Passes if free
+    /// space is unknown.
     fn look_for_room(&self, more: u64) -> Result<(), StorageError> {
         let Ok(volume) = (self.volume)(&self.path) else { return Ok(()) };
         let coming = self.open.values().map(|receiving| receiving.size);
@@ -203,8 +202,8 @@ impl Installs {
         }
     }
 
-    /// All chunks are there: from now on the slot's rows are theirs, as soon as [`Installs::go_on`] has
-    /// said so.
+    /// Commits a fully received snapshot. Its rows are readable once [`Installs::step`] reports
+    /// completion.
     pub(super) fn end(&mut self, slot: SlotId) -> Result<(), StorageError> {
         let Receiving { mut file, size, complete, .. } =
             self.open.remove(&slot).ok_or_else(not_begun)?;
@@ -222,13 +221,13 @@ impl Installs {
         Ok(())
     }
 
-    /// Slots whose rows are being replaced: nobody may look at them.
+    /// Raft groups whose rows are being replaced and must not be read.
     pub(super) fn replacing(&self) -> impl Iterator<Item = SlotId> {
         self.replacing.keys().copied()
     }
 
-    /// Replaces some more rows. Gives a slot when all of its new ones are there, durably. An error is
-    /// final: the old ones are gone.
+    /// Replaces some more rows, and returns the group once all are durable. Errors are fatal,
+    /// because the old rows are gone.
     pub(super) fn go_on(&mut self, store: &mut StateStore) -> Result<Option<Replaced>, String> {
         let Some(mut first) = self.replacing.first_entry() else {
             return Ok(None);
@@ -236,7 +235,7 @@ impl Installs {
         let replaced = first.get_mut().go_on(store)?;
         if let Some(replaced) = &replaced {
             first.remove();
-            // Were it found at the next start, the slot would fall back to what it is now.
+            // Otherwise the next startup would reinstall it and roll the group back.
             let removed = fs::remove_file(self.whole_file_of(replaced.slot));
             removed.and_then(|()| sync_dir(&self.path)).map_err(|e| e.to_string())?;
         }
@@ -256,7 +255,7 @@ impl Receiving {
         Ok(())
     }
 
-    /// With the last chunk everything is synced: whoever ends the install may not fail any more.
+    /// Syncs at the final chunk, so that write errors surface before the install is committed.
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         let size = u32::try_from(bytes.len()).map_err(io::Error::other)?;
         self.file.write_all(&size.to_be_bytes())?;
@@ -270,7 +269,7 @@ impl Receiving {
     }
 }
 
-/// The slot whose rows a file replaces.
+/// Parses the Raft group from a committed snapshot's file name.
 fn slot_of(file: &Path) -> Option<SlotId> {
     let is_whole = file.extension().is_some_and(|extension| extension == WHOLE);
     let slot = file.file_stem().filter(|_| is_whole)?.to_str()?.parse().ok()?;
@@ -308,7 +307,7 @@ mod tests {
         LogId { term: 1, node: 1, index }
     }
 
-    /// Rows of a slot that stands at `index`, in chunks of one row.
+    /// A snapshot at `index`, with one row per chunk.
     fn chunks(index: u64) -> Vec<Bytes> {
         let rows = (0..index).map(|key| Row::ClusterKey {
             key: format!("{index}-{key}"),
@@ -351,8 +350,8 @@ mod tests {
         StateLane::open(&options(path), on_fatal, Arc::new(|_| {})).unwrap()
     }
 
-    /// Receives a snapshot, replaces rows in so many steps and stops there, as a crash would. Without
-    /// steps the last chunk was taken, and the end was not heard.
+    /// Receives a snapshot and simulates a crash after `steps` steps. With 0 steps, all chunks have
+    /// arrived but the install is not committed.
     fn interrupted(path: &Path, steps: usize) {
         let mut store = StateStore::open(&options(path), Alarm::panicking()).unwrap();
         let mut installs = Installs::open(&path.join("install"), &store).unwrap();
@@ -383,7 +382,7 @@ mod tests {
         }
     }
 
-    /// What is left free is for the log. Who sends a snapshot again is refused before it sends all of it.
+    /// Space is reserved for the log. A retry is rejected before the snapshot is sent again.
     #[test]
     fn a_snapshot_that_does_not_fit_is_refused_until_there_is_room() {
         let dir = tempfile::tempdir().unwrap();
@@ -393,7 +392,7 @@ mod tests {
         let free = Arc::new(AtomicU64::new(0));
         let shown = free.clone();
         installs.volume = Box::new(move |_| {
-            // What is here counts, and a tenth of it all is spared.
+            // Received files count as used, and 10% is reserved.
             let used = fs::read_dir(&path)?.map(|entry| Ok(entry?.metadata()?.len()));
             let used = used.sum::<io::Result<u64>>()?;
             Ok(Volume { size: 10_000, free: shown.load(Ordering::Relaxed).saturating_sub(used) })

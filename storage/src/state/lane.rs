@@ -1,4 +1,4 @@
-//! The handles of the state database: requests go to the thread that owns it (`writer.rs`).
+//! The state database's options and handle. Requests go to the state thread (`writer`).
 
 use std::{
     path::PathBuf,
@@ -30,32 +30,31 @@ use crate::{
     log::OnFatal,
 };
 
-/// How the state database is kept. The defaults suit a node of 2 cores and 4 GiB.
+/// State database options. The defaults suit a node with 2 cores and 4 GiB.
 #[derive(Clone, Debug)]
 pub struct StateOptions {
-    /// Where; made if it is missing.
+    /// The database directory; created if missing.
     pub path: PathBuf,
-    /// Where snapshots are received; made if it is missing.
+    /// The directory for incoming snapshots; created if missing.
     pub install_path: PathBuf,
     /// Block cache. Default 32 MiB.
     pub cache_size: u64,
-    /// Tables and blob files that are kept open. Default 512.
+    /// Maximum open table and blob files. Default 512.
     pub open_count_max: usize,
     /// The size at which the memtable of messages is sealed and flushed; a quarter of it for the
     /// other keyspaces. Default 32 MiB.
     pub memtable_size_max: u64,
-    /// How many hints for finding messages, two per message and 16 bytes each, gather before they
-    /// are sorted into their places. Default 131,072.
+    /// Message index entries (two per message, 16 bytes each) buffered before they are sorted into
+    /// buckets. Default 131,072.
     pub new_hints_max: usize,
-    /// How long what was persisted may wait for its fsync. Default 5 s.
+    /// Maximum time between a write and its fsync. Default 5 s.
     pub sync_interval: Duration,
-    /// After how many bytes the state is synced. Default 6 MiB: the log is purged then, before half of a write-ahead log
-    /// has to be written a second time.
+    /// Bytes written between syncs. Default 6 MiB, so that the log is purged before a WAL needs a
+    /// checkpoint.
     pub sync_size_max: u64,
-    /// When nothing was written for so long, memtables of 1 MiB and more are flushed, too. Default
-    /// 10 s.
+    /// After this long without writes, memtables that pin at least 1 MiB are flushed. Default 10 s.
     pub rest: Duration,
-    /// Called from the lane's thread when it has been idle for twice that long.
+    /// Called on the state thread after twice the idle timeout.
     pub on_idle: OnIdle,
 }
 
@@ -77,7 +76,7 @@ impl StateOptions {
     }
 }
 
-/// The state lane: see [`StateStorage`].
+/// The on-disk [`StateStorage`]: a handle to the state thread.
 pub struct StateLane {
     queue: flume::Sender<Request>,
     queue_size: Arc<AtomicUsize>,
@@ -87,10 +86,12 @@ pub struct StateLane {
 }
 
 impl StateLane {
-    /// Opens the database and starts the threads. They go on with an interrupted install, for which only
-    /// those wait who ask of its slot. A node that starts does: it asks of all its slots before it serves
-    /// any, so one large install keeps all of them offline. `on_fatal` is called once if a write fails,
-    /// `on_synced` when the log may forget entries; both from the lane's thread.
+    /// Opens the database and starts its threads. An interrupted install resumes in the background
+    /// and blocks only its own Raft group. A starting node opens all groups before serving any,
+    /// however, so one large install delays them all.
+    ///
+    /// The state thread calls `on_fatal` once if a write fails, and `on_synced` when log entries
+    /// may be purged.
     pub fn open(
         options: &StateOptions,
         on_fatal: OnFatal,
@@ -113,8 +114,8 @@ impl StateLane {
         Ok(Self { queue, queue_size, hurry, waker, thread })
     }
 
-    /// Ends the thread after what was handed over so far, with a last fsync, and closes the
-    /// database. Later requests are answered [`StorageError::Closed`].
+    /// Finishes the queued requests, fsyncs, stops the thread and closes the database. Later
+    /// requests fail with [`StorageError::Closed`].
     pub fn stop(&self) {
         let _ = self.queue.send(Request::Stop);
         self.hurry();
@@ -137,7 +138,7 @@ impl StateLane {
         }
     }
 
-    /// Ends the gathering of rows: somebody waits for what stands in the queue now.
+    /// Ends the batch delay because a caller is waiting.
     fn hurry(&self) {
         self.hurry.store(true, Ordering::Release);
         self.waker.unpark();

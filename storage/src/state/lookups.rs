@@ -1,15 +1,14 @@
-//! Hints for finding messages: written with each commit as one row, and sorted into rows of their
-//! own place when many have gathered.
+//! Maintains and queries the index of messages by ID and client message number.
 //!
 //! ```text
-//! commit ──► one row of lookup_new, all hints in the order of writing
-//!            gathered_max hints ──► sorted ──► a row of lookup per slot and group, some with each
-//!                                              commit that follows ──► the rows of lookup_new go
+//! commit ──► one lookup_new row, with entries in write order
+//! buffer full ──► sort ──► one lookup row per Raft group and bucket, spread over
+//!                          the following commits ──► lookup_new rows deleted
 //! ```
 //!
-//! A row per message and digest would cost each of them an insert into the tree and its way through
-//! every compaction. Whoever looks something up reads all of `lookup_new`, a few MiB at most, and one
-//! range of each era of `lookup`: a 4,096th of all hints with 16 slots.
+//! A row per entry would cost a tree insert and a pass through every compaction. A query reads all
+//! of `lookup_new` (a few MiB at most) and one range per partition of `lookup`: 1/4,096 of the
+//! index with 16 Raft groups.
 
 use std::mem;
 
@@ -20,13 +19,12 @@ use crate::{
     keyspace::lookup::{self, Era, Hint},
 };
 
-/// What a row of `lookup_new` costs whoever reads it, in hints.
+/// The read cost of a `lookup_new` row, in entries.
 const COMMIT_WEIGHT: usize = 32;
-/// For each hint that a commit brings so many go to their places: all have gone before half as many
-/// as they are have gathered again.
+/// Entries merged per new entry, so that a merge finishes before the buffer is half full again.
 const PLACED_PER_NEW: usize = 2;
-/// An era holds so many times the hints that gather: 64 MiB, a table of the tree. Shorter ones cost who looks something up more
-/// ranges, longer ones cost compaction more.
+/// Partition size in full buffers: 64 MiB, or one table. Smaller partitions slow queries; larger
+/// ones cost more compaction.
 const GATHERINGS_PER_ERA: u64 = 32;
 
 /// The two keyspaces; cheap to clone.
@@ -36,44 +34,44 @@ pub(super) struct LookupTables {
     pub(super) placed: Keyspace,
 }
 
-/// The writer's side.
+/// The write side of the index.
 pub(super) struct Lookups {
     tables: LookupTables,
-    /// With so many new hints they are sorted and go to their places.
+    /// Buffered entries that trigger a merge.
     gathered_max: usize,
-    /// Of the next commit.
+    /// The next commit's row number.
     number: u64,
-    /// What commits have written since `gathered_from`.
+    /// Entries written since row `buffer_from`.
     gathered: Vec<Hint>,
     gathered_from: u64,
     era: Era,
     placing: Option<Placing>,
 }
 
-/// Hints on their way to their places.
+/// An incremental move of buffered entries into `lookup`.
 struct Placing {
     /// Sorted.
     hints: Vec<Hint>,
     placed: usize,
-    /// The numbers of their commits: the first, and the one after the last.
+    /// The half-open range of their `lookup_new` rows.
     from: u64,
     to: u64,
 }
 
 impl LookupTables {
-    /// The number from which on rows of `lookup_new` count.
+    /// The first live row number in `lookup_new`.
     fn first(&self, view: &Snapshot) -> Result<u64, StorageError> {
         let first = view.get(&self.new, lookup::FIRST).map_err(read_error)?;
         first.map_or(Ok(1), |number| lookup::parse_number(&number))
     }
 
-    /// The last era.
+    /// The active partition.
     fn era(&self, view: &Snapshot) -> Result<Era, StorageError> {
         let era = view.get(&self.new, lookup::ERA).map_err(read_error)?;
         era.map_or(Ok(Era::default()), |era| Era::decode(&era))
     }
 
-    /// Goes through all hints that have no place yet. Gives the number of the next commit.
+    /// Visits all unmerged entries and returns the next row number.
     fn each_new(&self, view: &Snapshot, mut f: impl FnMut(Hint)) -> Result<u64, StorageError> {
         let mut next = self.first(view)?;
         for row in view.range(&self.new, lookup::new_key(next)..=lookup::new_key(u64::MAX)) {
@@ -84,7 +82,7 @@ impl LookupTables {
         Ok(next)
     }
 
-    /// All hints with one of these digests, in order.
+    /// All entries with one of these digests, sorted.
     pub(super) fn find(
         &self,
         view: &Snapshot,
@@ -112,14 +110,14 @@ impl LookupTables {
             }
         }
         found.sort_unstable();
-        // Until all of a commit's hints have their places some stand in both keyspaces.
+        // During a merge, some entries are in both keyspaces.
         found.dedup();
         Ok(found)
     }
 }
 
 impl Lookups {
-    /// Goes on where the last process ended.
+    /// Restores the buffer from `lookup_new`.
     pub(super) fn open(
         tables: LookupTables,
         view: &Snapshot,
@@ -132,13 +130,13 @@ impl Lookups {
         Ok(Self { tables, gathered_max, number, gathered, gathered_from, era, placing: None })
     }
 
-    /// The number of the last era.
+    /// The number of the active partition.
     pub(super) fn last_era(&self) -> u32 {
         self.era.number
     }
 
-    /// Writes the hints of a commit, and some of those of before to their places. Gives about how
-    /// many bytes that took.
+    /// Writes a commit's entries and advances the current merge. Returns the approximate bytes
+    /// written.
     pub(super) fn add(&mut self, batch: &mut OwnedWriteBatch, hints: &[Hint]) -> u64 {
         if hints.is_empty() {
             return 0;
@@ -148,7 +146,8 @@ impl Lookups {
         batch.insert(&self.tables.new, lookup::new_key(self.number), value);
         self.number += 1;
         self.gathered.extend_from_slice(hints);
-        // A node with little to do commits each message alone, and a row costs more than a hint.
+        // A lightly loaded node commits each message separately, and a row costs more than an
+        // entry.
         let commit_count = usize::try_from(self.number - self.gathered_from).unwrap_or(usize::MAX);
         let weight = self.gathered.len().max(commit_count.saturating_mul(COMMIT_WEIGHT));
         if weight >= self.gathered_max && self.placing.is_none() {
@@ -167,7 +166,8 @@ impl Lookups {
         size as u64
     }
 
-    /// All hints of some commits have their places. An era ends only now: see [`Placing::go_on`].
+    /// Deletes the merged `lookup_new` rows. The partition may change only here; see
+    /// [`IndexMerge::step`].
     fn clear_up(&mut self, placed: &Placing, batch: &mut OwnedWriteBatch) {
         for number in placed.from..placed.to {
             batch.remove(&self.tables.new, lookup::new_key(number));
@@ -186,8 +186,8 @@ impl Placing {
         self.hints.get(self.placed..).unwrap_or_default()
     }
 
-    /// Writes rows until they hold `count` hints. A process that ends before the last begins anew: its rows have the same keys
-    /// and hold at least the same hints.
+    /// Writes rows until they hold `count` entries. Restarting after a crash is safe: the rows get
+    /// the same keys and a superset of the entries.
     fn go_on(
         &mut self,
         tables: &LookupTables,
@@ -237,7 +237,7 @@ mod tests {
     };
 
     const SLOT: SlotId = SlotId(3);
-    /// Their hints are made in more than one commit.
+    /// Enough that building the index takes several commits.
     const MESSAGE_COUNT: u64 = 6_000;
 
     fn message(seq: u64) -> Row {
@@ -280,7 +280,7 @@ mod tests {
         pending.add(Handed::new(Persist { slot: SLOT, applied, rows })).unwrap();
         store.commit(pending).unwrap();
         for _ in 0..2 {
-            // What says that all have been made is written last.
+            // The completion marker is written last.
             store.tables().lookups.new.remove(lookup::COMPLETE).unwrap();
             drop(store);
             store = StateStore::open(&options, Alarm::panicking()).unwrap();

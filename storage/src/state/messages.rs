@@ -1,4 +1,4 @@
-//! Reads the keyspace of messages as if each had a row of its own, though many stand in runs (`keyspace/run.rs`).
+//! Presents the message keyspace as one row per message by expanding runs (`keyspace/run.rs`).
 
 use std::ops::{Bound, RangeBounds};
 
@@ -18,7 +18,7 @@ type Row = Result<(UserKey, UserValue), StorageError>;
 /// The messages whose keys lie in a range.
 pub(super) fn range(view: &Snapshot, keyspace: &Keyspace, range: KeyRange) -> RowsOf<'static> {
     let (from, to) = range.0.clone();
-    // A run that goes on behind the range has its key there.
+    // A run that extends past the range has its key beyond the upper bound.
     let last = match &to {
         Bound::Included(key) | Bound::Excluded(key) if is_within_channel(key) => {
             holder(view, keyspace, key)
@@ -37,7 +37,7 @@ pub(super) fn range(view: &Snapshot, keyspace: &Keyspace, range: KeyRange) -> Ro
     Box::new(view.range(keyspace, (from, to)).flat_map(singly).filter(is_wanted))
 }
 
-/// Whether a bound is the key of a message behind which its channel may have more.
+/// Whether the bound is a message key that more messages of its channel may follow.
 fn is_within_channel(bound: &[u8]) -> bool {
     message::parse_key(bound).is_ok_and(|(_, _, seq)| seq < u64::MAX)
 }
@@ -56,7 +56,7 @@ pub(super) fn get(
     Ok(run.get(message::seq_of(key)?).map(UserValue::from))
 }
 
-/// The row that has a message, if any has: the first of its channel from its key on.
+/// The only row that can contain a message: the channel's first at or after its key.
 fn holder(view: &Snapshot, keyspace: &Keyspace, key: &[u8]) -> Option<Guard> {
     let (channel, _) = message::split_key(key)?;
     view.range(keyspace, key..=&message::join_key(channel, u64::MAX)).next()

@@ -1,5 +1,5 @@
-//! The filter of owners (`keyspace/owner.rs`) in memory. It tells that a channel or user is new without a look into any level of
-//! a tree. When it is full it tells nothing, and every range is read.
+//! The in-memory prefix Bloom filter (`keyspace/index/prefix_filter.rs`). It identifies new
+//! channels and users without an LSM tree read. If it saturates, every range is read.
 
 use std::{
     ops::Bound,
@@ -20,25 +20,25 @@ use crate::{
     scan::KeyRange,
 };
 
-/// What a word takes in a memtable, about.
+/// Approximate memtable size of one filter row.
 const WORD_SIZE: u64 = 44;
-/// So many rows of one owner are passed before the next owner is searched for.
+/// Rows of one prefix to step over before seeking to the next.
 const PASSED_MAX: usize = 16;
 
-/// Cheap to clone. The state lane adds an owner before it commits its first row, so whoever is given a view finds all of its
-/// owners.
+/// Cheap to clone. The state thread adds a prefix before committing its first row, so no snapshot
+/// sees a false negative.
 #[derive(Clone)]
 pub(super) struct Owners {
     pub(super) keyspace: Keyspace,
     words: Arc<[AtomicU64]>,
 }
 
-/// The places of words that have changed since they were written.
+/// Indexes of filter words with unwritten changes.
 #[derive(Default)]
 pub(super) struct Changed(Vec<u32>);
 
 impl Owners {
-    /// Reads what is stored.
+    /// Loads the stored filter.
     pub(super) fn open(keyspace: Keyspace, view: &Snapshot) -> Result<Self, StorageError> {
         let owners = Self { keyspace, words: (0..WORD_COUNT).map(|_| AtomicU64::new(0)).collect() };
         for row in view.iter(&owners.keyspace) {
@@ -55,13 +55,13 @@ impl Owners {
         self.words.get(usize::try_from(place).ok()?)
     }
 
-    /// `false`: no key of the table begins with this prefix of a channel or user.
+    /// Returns `false` only if no key in the table has this channel or user prefix.
     pub(super) fn may_have(&self, table: Table, prefix: &[u8]) -> bool {
         let Word { place, bits } = Word::of(table, prefix);
         self.word(place).is_none_or(|word| word.load(Relaxed) & bits == bits)
     }
 
-    /// A row is about to be written.
+    /// Adds a key's prefix. Call it before writing the row.
     pub(super) fn add(&self, table: Table, key: &[u8], changed: &mut Changed) {
         let Some(prefix) = owner::prefix_of(table, key) else { return };
         let Word { place, bits } = Word::of(table, prefix);
@@ -71,7 +71,7 @@ impl Owners {
         }
     }
 
-    /// Adds the owners of all rows of a table.
+    /// Adds the prefixes of all rows in a table.
     pub(super) fn add_all(
         &self,
         table: Table,
@@ -96,7 +96,7 @@ impl Owners {
         Ok(())
     }
 
-    /// Puts the words that have changed into the batch of their rows. Gives about how many bytes that took.
+    /// Adds the dirty filter words to their rows' batch. Returns the approximate bytes written.
     pub(super) fn write(&self, Changed(mut places): Changed, batch: &mut OwnedWriteBatch) -> u64 {
         places.sort_unstable();
         places.dedup();

@@ -1,4 +1,4 @@
-//! Rows on their way into the state database: what a shard hands over, and what gathers for one commit.
+//! Accumulates rows from shards into the next commit of the state database.
 
 mod histories;
 
@@ -17,12 +17,13 @@ use crate::{
     keyspace::{self, RawRow, Table, lookup::Hint},
 };
 
-/// What a row takes in a memtable besides its key and value, about.
+/// Approximate per-row memtable overhead.
 const ROW_SIZE: usize = 32;
 
-/// The rows of an entry, with its messages as bytes already.
+/// An entry's rows, with its messages already encoded.
 ///
-/// The shard makes these: it has the messages in its cache, and its allocator gets their memory back while that is, too.
+/// Built on the shard, where the messages are still in the CPU cache and their memory returns to
+/// the local allocator while hot.
 pub(super) struct Handed {
     pub(super) slot: SlotId,
     applied: LogId,
@@ -41,7 +42,7 @@ impl Handed {
     }
 }
 
-/// A row that is written, or goes.
+/// A row write or deletion.
 pub(super) struct Change {
     pub(super) table: Table,
     pub(super) key: UserKey,
@@ -49,7 +50,7 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// About how much it takes in a journal or a memtable.
+    /// Approximate size in a journal or memtable.
     pub(super) fn size(&self) -> u64 {
         (self.key.len() + self.value.as_ref().map_or(0, |value| value.len()) + ROW_SIZE) as u64
     }
@@ -65,17 +66,17 @@ impl From<RawRow> for Change {
 #[derive(Default)]
 pub(super) struct Pending {
     histories: Histories,
-    /// All other rows, in the order of writing.
+    /// All other rows, in write order.
     changes: Vec<Change>,
     hints: Vec<Hint>,
     applied: BTreeMap<SlotId, LogId>,
-    /// Ids of the channels and users of which reads would miss something.
+    /// IDs of the channels and users with uncommitted rows.
     owners: Set<Name>,
     size: u64,
 }
 
 impl Pending {
-    /// Takes rows and position over.
+    /// Adds an entry's rows and position.
     pub(super) fn add(&mut self, handed: Handed) -> Result<(), StorageError> {
         let Handed { slot, applied, appended, hints, others } = handed;
         self.size += appended.size() as u64;
@@ -91,7 +92,7 @@ impl Pending {
         Ok(())
     }
 
-    /// Whether the answer to a read could be another one after the commit.
+    /// Whether committing could change the result of this read.
     pub(super) fn changes(&self, read: &Read) -> bool {
         let has = |id: &Name| self.owners.contains(id);
         match read {
@@ -123,8 +124,8 @@ impl Pending {
         &self.hints
     }
 
-    /// What is left of all changes, positions among them. Those of a table in the order of keys: its memtable then finds each
-    /// place by the way that it has just gone.
+    /// The last change to each row, including positions. Sorted by key within each table for
+    /// memtable locality.
     pub(super) fn into_changes(self) -> impl Iterator<Item = Change> {
         let mut changes = self.changes;
         let applied = self.applied.into_iter();
@@ -134,7 +135,7 @@ impl Pending {
     }
 }
 
-/// Sorts items, and leaves the last of those that are equal.
+/// Sorts items and keeps the last of each set of equals.
 fn keep_last<T>(items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Ordering) {
     items.sort_by(&compare);
     items.dedup_by(|later, kept| {
@@ -146,7 +147,8 @@ fn keep_last<T>(items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Ordering) {
     });
 }
 
-/// The channel or user by whose id a row is read, unless only scans, notices and starts read it.
+/// The channel or user ID by which a row is read; `None` if only scans, webhook delivery or startup
+/// read it.
 fn owner_of(row: Row) -> Option<Name> {
     match row {
         Row::Info { channel, .. } | Row::ListItem { channel, .. } => Some(channel.id),
@@ -155,7 +157,7 @@ fn owner_of(row: Row) -> Option<Name> {
         | Row::Conversation { uid, .. }
         | Row::CommandDevice { uid, .. }
         | Row::CommandPosition { uid, .. } => Some(uid),
-        // `Histories` takes the first two, and names their channels.
+        // `Histories` records the channels of the first two.
         Row::Message(_)
         | Row::Sent { .. }
         | Row::Dedupe { .. }
@@ -204,7 +206,7 @@ mod tests {
         pending
     }
 
-    /// The rows that a change stands for: a run stands for its messages.
+    /// Expands a run into one row per message.
     fn singly(Change { table, key, value }: Change) -> Vec<RawRow> {
         let row = |key, value| RawRow { table, key, value };
         let stored = value.as_ref().filter(|_| table == Table::Message);
@@ -217,7 +219,7 @@ mod tests {
             .collect()
     }
 
-    /// Few channels and seqs, so that rows follow, and replace, each other.
+    /// Uses few channels and seqs, so that rows form runs and overwrite each other.
     fn any_chat_row() -> impl Strategy<Value = Row> {
         ("[gh]", 1..3_u8, 1..12_u64, any_message(), any::<bool>()).prop_map(
             |(id, kind, seq, message, is_message)| {

@@ -1,4 +1,4 @@
-//! Answers questions from a snapshot of the state database.
+//! Serves reads from a snapshot of the state database.
 
 use std::ops::Bound;
 
@@ -26,7 +26,7 @@ use crate::{
 
 type Result<T> = std::result::Result<T, StorageError>;
 
-/// How many bytes a list of messages may still grow by. The first message always fits.
+/// The remaining size of a response. The first message always fits.
 pub(crate) struct Budget {
     left: usize,
     untouched: bool,
@@ -37,9 +37,9 @@ impl Budget {
         Self { left: size_max, untouched: true }
     }
 
-    /// Takes a message of so much payload, if there is room.
+    /// Reserves space for a message, if it fits.
     pub(crate) fn take(&mut self, payload_size: usize) -> bool {
-        // An empty message costs something, too.
+        // Include a per-message overhead.
         let size = payload_size.saturating_add(64);
         let fits = self.untouched || size <= self.left;
         self.untouched = false;
@@ -50,7 +50,7 @@ impl Budget {
     }
 }
 
-/// The state of all slots at one moment.
+/// A point-in-time view of all Raft groups.
 pub(super) struct Reader {
     snapshot: Snapshot,
     tables: Tables,
@@ -62,7 +62,7 @@ impl Reader {
         Self { snapshot, tables, alarm }
     }
 
-    /// To whom damage is told.
+    /// The alarm for reporting corruption.
     pub(super) fn alarm(&self) -> &Alarm {
         &self.alarm
     }
@@ -134,7 +134,7 @@ impl Reader {
             .collect()
     }
 
-    /// Every row of a channel or user, whose keys begin with `prefix`.
+    /// Scans a channel's or user's prefix, unless the Bloom filter rules it out.
     fn owned<T>(
         &self,
         table: Table,
@@ -192,7 +192,7 @@ impl Reader {
         Ok(user)
     }
 
-    /// Many users, in the order in which they are asked for.
+    /// Reads several users and returns them in request order.
     fn users(&self, slot: SlotId, uids: &[Name]) -> Result<Vec<UserRows>> {
         let walk = |table| Walk::new(&self.snapshot, &self.tables, table);
         let (mut devices, mut conversations) = (walk(Table::Device), walk(Table::Conversation));
@@ -217,7 +217,7 @@ impl Reader {
         Ok(users)
     }
 
-    /// Some of a channel, from one end of a range: oldest first, or newest first.
+    /// Reads a channel's messages from either end of a seq range.
     fn messages(
         &self,
         slot: SlotId,
@@ -239,7 +239,7 @@ impl Reader {
         }
     }
 
-    /// Single messages, until they are too many bytes.
+    /// Looks up individual messages, up to the size limit.
     fn find(
         &self,
         slot: SlotId,
@@ -294,7 +294,7 @@ impl Reader {
         self.get(Table::Message, &key, |value| message::decode(channel, seq, value))
     }
 
-    /// The first of these that is what it seems to be.
+    /// The first candidate that really matches.
     fn first(
         &self,
         slot: SlotId,
@@ -321,7 +321,7 @@ impl Reader {
         let channel = &query.channel;
         let range = (query.after.saturating_add(1), u64::MAX);
         let mut recents = self.messages(slot, channel, range, query.count_max, false, budget)?;
-        // Where only the place is wanted, the content needs no room.
+        // A position-only query drops the payload, so it needs no budget.
         let is_bare = recents.is_empty() && query.wants_place_only();
         if is_bare {
             recents =
@@ -345,7 +345,7 @@ impl Reader {
         Ok(summary)
     }
 
-    /// What a stream needs in memory.
+    /// The stream parts that a shard caches.
     fn stream(&self, slot: SlotId, key: &StreamKey) -> Result<Vec<StreamPart>> {
         let outline = stream::outline(slot, key)?;
         let mut parts = self
@@ -414,7 +414,7 @@ impl Reader {
         Ok(notices)
     }
 
-    /// Position and members of a slot.
+    /// A Raft group's applied position and membership.
     pub(super) fn applied(
         &self,
         slot: SlotId,
@@ -452,7 +452,7 @@ impl Reader {
         Ok(OpenedSlot { rows, membership })
     }
 
-    /// All rows of a slot, table by table, as bytes.
+    /// All encoded rows of a Raft group, table by table.
     pub(super) fn rows_of(
         &self,
         slot: SlotId,

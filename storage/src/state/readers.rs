@@ -1,5 +1,4 @@
-//! The threads that answer questions to the state, each with a view of what was committed when it was
-//! asked.
+//! The reader thread pool. Each read uses the snapshot taken when it was dispatched.
 
 use std::{
     io,
@@ -16,13 +15,13 @@ use crate::{
     error::StorageError,
 };
 
-/// For how long reads are answered before their shards are woken.
+/// How long responses are batched before shards are woken.
 const BATCH_TIME: Duration = Duration::from_micros(500);
-/// How many threads read: a start opens all slots at once, and a long history must not hold up
-/// the short ones.
+/// More than one, because startup opens all Raft groups at once and a long read must not block
+/// short ones.
 const READER_COUNT: usize = 2;
 
-/// A question. Without `read`: what a slot needs at start.
+/// A read request. Without `read`, it opens the Raft group.
 pub(super) struct Order {
     pub(super) view: Arc<Reader>,
     pub(super) slot: SlotId,
@@ -30,7 +29,7 @@ pub(super) struct Order {
     pub(super) done: Done,
 }
 
-/// They end when this is dropped, with what was handed over answered.
+/// On drop, the threads finish the queued reads and exit.
 pub(super) struct Readers {
     orders: Option<flume::Sender<Order>>,
     threads: Vec<JoinHandle<()>>,
@@ -76,7 +75,7 @@ fn serve(orders: &flume::Receiver<Order>) {
         let more = || (begin.elapsed() < BATCH_TIME).then(|| orders.try_recv().ok()).flatten();
         for order in std::iter::once(first).chain(std::iter::from_fn(more)) {
             if matches!(order.read, None | Some(Read::Users(_))) {
-                // It may take long: whoever has an answer does not wait for it.
+                // This read may be slow, so publish finished responses first.
                 responses.publish();
             }
             let result = match &order.read {

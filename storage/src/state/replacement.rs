@@ -1,5 +1,5 @@
-//! Replaces a slot's rows by those of a received snapshot, a piece at a time: other slots are written
-//! and read between two of them.
+//! Replaces a Raft group's rows with a received snapshot in small steps, between which other groups
+//! are served.
 
 use std::{
     fs::File,
@@ -24,41 +24,41 @@ use crate::{
     scan::KeyRange,
 };
 
-/// So many old rows go at a time.
+/// Old rows deleted per step.
 const REMOVE_COUNT: usize = 2_000;
 
-/// All rows of a slot are those of the snapshot.
+/// A completed replacement.
 pub(super) struct Replaced {
     pub(super) slot: SlotId,
-    /// The position in it.
+    /// The snapshot's applied position.
     pub(super) applied: Option<LogId>,
 }
 
-/// A slot whose rows are being replaced. Begun anew it comes to the same end.
+/// A replacement in progress. Restarting it is idempotent.
 pub(super) struct Replacement {
     slot: SlotId,
     chunks: BufReader<File>,
-    /// Bytes of the file whose rows are still to come.
+    /// Snapshot bytes not yet installed.
     left: u64,
     next: u32,
-    /// Where old rows go next; `None`: all are gone.
+    /// Deletion progress; `None` once all old rows are deleted.
     removed: Option<Removed>,
-    /// Position and members. They are written last.
+    /// The position and membership rows, which are written last.
     last: Vec<(Vec<u8>, Vec<u8>)>,
     applied: Option<LogId>,
 }
 
-/// Up to here old rows are gone.
+/// Progress in deleting the old rows.
 #[derive(Default)]
 struct Removed {
-    /// How many of the slot's ranges have none left.
+    /// The number of fully deleted key ranges.
     range_count: usize,
-    /// Of the next range: the last key that went.
+    /// The last deleted key in the current range.
     key: Option<UserKey>,
 }
 
 impl Replacement {
-    /// With a file of so many bytes, from its beginning.
+    /// `file` must be positioned at its start.
     pub(super) fn new(slot: SlotId, file: File, size: u64) -> Self {
         Self {
             slot,
@@ -75,7 +75,7 @@ impl Replacement {
         self.left
     }
 
-    /// One piece more. An error is final.
+    /// Performs one step. Errors are fatal.
     pub(super) fn go_on(&mut self, store: &mut StateStore) -> Result<Option<Replaced>, String> {
         let text = |e: fjall::Error| e.to_string();
         if let Some(removed) = &mut self.removed {
@@ -95,7 +95,7 @@ impl Replacement {
         Ok(Some(Replaced { slot: self.slot, applied: self.applied }))
     }
 
-    /// Writes the rows of the next chunk. Whether it was the last one.
+    /// Writes the next chunk's rows. Returns whether it was the last.
     fn add_chunk(&mut self, store: &mut StateStore) -> Result<bool, String> {
         let bytes = read_chunk(&mut self.chunks).map_err(|e| e.to_string())?;
         let chunk = chunk::parse(&bytes, self.slot, self.next).map_err(|e| e.to_string())?;
@@ -124,8 +124,8 @@ impl Replacement {
 }
 
 impl Removed {
-    /// Removes some more rows of a slot. Whether none is left. New hints for its messages stay: they lead
-    /// nowhere.
+    /// Deletes more rows and returns whether none remain. Unmerged index entries are left behind;
+    /// they are harmless false positives.
     fn go_on(&mut self, slot: SlotId, store: &mut StateStore) -> fjall::Result<bool> {
         let mut count = REMOVE_COUNT;
         for (keyspace, prefix) in store.ranges_of(slot).into_iter().skip(self.range_count) {
@@ -149,7 +149,7 @@ impl Removed {
         count: usize,
     ) -> fjall::Result<Vec<UserKey>> {
         let KeyRange((start, end)) = KeyRange::of(prefix);
-        // What went is not walked over again.
+        // Skip the tombstones already written.
         let from = self.key.as_ref().map_or(start, |key| Bound::Excluded(key.to_vec()));
         let rows = store.snapshot().range(keyspace, (from, end));
         rows.take(count).map(fjall::Guard::key).collect()

@@ -1,4 +1,4 @@
-//! Requests of the handles to the thread that owns the state database.
+//! Requests to the state thread.
 
 use bytes::Bytes;
 use jindou_core::{
@@ -34,7 +34,7 @@ pub(super) enum Install {
 }
 
 impl Request {
-    /// Whose rows it is about.
+    /// The Raft group that the request targets.
     pub(super) fn slot(&self) -> Option<SlotId> {
         match self {
             Self::Persist { rows, .. } => Some(rows.slot),

@@ -1,4 +1,4 @@
-//! The state database: its keyspaces, and how a batch of rows is written.
+//! The state database: keyspaces, batch commits, and the migrations that run on open.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ use crate::{
     synced::Commits,
 };
 
-/// Beyond this fjall seals memtables by itself; the janitor is there before.
+/// The journal size at which fjall seals memtables itself. The flush scheduler acts earlier.
 const JOURNAL_SIZE_MAX: u64 = 512 << 20;
 
 /// Handles of the keyspaces; cheap to clone.
@@ -77,14 +77,15 @@ impl Tables {
 }
 
 pub(super) struct StateStore {
-    // Ends before the database is closed.
+    // Dropped before the database.
     janitor: Janitor,
     tables: Tables,
     lookups: Lookups,
     commits: Commits,
-    /// Bytes that were committed since the last [`Self::sync`]: the log keeps them. Runs count at their full size.
+    /// Bytes committed since the last [`Self::sync`], which the log must retain. Runs count
+    /// uncompressed.
     unsynced_size: u64,
-    /// Bytes of the journal that no fsync has taken yet.
+    /// Journal bytes not yet fsynced.
     dirty_size: u64,
     database: Database,
 }
@@ -156,7 +157,7 @@ impl StateStore {
         &self.tables
     }
 
-    /// Each keyspace that has rows of a slot, and how their keys begin.
+    /// The keyspace and key prefix of every range that belongs to a Raft group.
     pub(super) fn ranges_of(&self, slot: SlotId) -> Vec<(Keyspace, Vec<u8>)> {
         let rows = Table::ALL.map(|table| (self.tables.get(table), slot.0.to_be_bytes().to_vec()));
         let hints = (0..=self.lookups.last_era())
@@ -164,12 +165,12 @@ impl StateStore {
         rows.into_iter().chain(hints).map(|(keyspace, prefix)| (keyspace.clone(), prefix)).collect()
     }
 
-    /// What is committed now, and stays as it is while it is held.
+    /// A point-in-time view of the committed rows.
     pub(super) fn snapshot(&self) -> Snapshot {
         self.database.snapshot()
     }
 
-    /// Writes rows and positions at once, without fsync. An error is final.
+    /// Writes rows and positions atomically, without fsync. Errors are fatal.
     pub(super) fn commit(&mut self, pending: Pending) -> fjall::Result<()> {
         let mut batch = self.database.batch();
         let mut removed_from = BTreeSet::new();
@@ -199,7 +200,7 @@ impl StateStore {
         self.write(batch, size + rows_size)
     }
 
-    /// Commits a batch that an install made, with the hints for its messages.
+    /// Commits a prepared batch with the index entries of its messages.
     pub(super) fn commit_raw(
         &mut self,
         mut batch: fjall::OwnedWriteBatch,
@@ -221,7 +222,7 @@ impl StateStore {
         self.write(batch, size)
     }
 
-    /// What builds of before said of installs, if one has opened the database.
+    /// The install marker keyspace of older formats, if present.
     pub(super) fn old_install_marks(&self) -> fjall::Result<Option<Keyspace>> {
         let exists = self.database.keyspace_exists(install::NAME);
         exists.then(|| self.database.keyspace(install::NAME, plain)).transpose()
@@ -245,29 +246,29 @@ impl StateStore {
         self.database.batch()
     }
 
-    /// Leaves the next start little to bring into tables.
+    /// Flushes so that the next startup has little to replay.
     pub(super) fn close(&self) -> fjall::Result<()> {
         database::settle(&self.database)
     }
 
-    /// About how much a power cut would lose now.
+    /// Approximate bytes that a power loss would discard.
     pub(super) fn dirty_size(&self) -> u64 {
         self.dirty_size
     }
 
-    /// About how much the next [`Self::sync`] lets the log forget.
+    /// Approximate log bytes that the next [`Self::sync`] makes purgeable.
     pub(super) fn unsynced_size(&self) -> u64 {
         self.unsynced_size
     }
 
-    /// Everything committed so far survives a power cut from now on. An error is final.
+    /// Makes all commits durable. Errors are fatal.
     pub(super) fn sync(&mut self) -> fjall::Result<()> {
         self.write_back()?;
         self.unsynced_size = 0;
         Ok(())
     }
 
-    /// The same, ahead of time: the log forgets nothing for it.
+    /// Fsyncs early, without making log entries purgeable.
     pub(super) fn write_back(&mut self) -> fjall::Result<()> {
         let _in_flight = crate::stall::InFlight::begin();
         engine_log::sync_journal(&self.database)?;
@@ -277,8 +278,8 @@ impl StateStore {
     }
 }
 
-/// Opens the keyspaces of hints. Those of a start that ended before it had made all of them go first: it
-/// would give the same hints other places now, and keep both.
+/// Opens the message index. An incomplete one is deleted first, because a rebuild would duplicate
+/// its entries under other keys.
 fn open_lookups(database: &Database) -> fjall::Result<LookupTables> {
     let names = [lookup::NEW_NAME, lookup::NAME];
     let is_complete = database.keyspace_exists(lookup::NEW_NAME)
@@ -292,11 +293,11 @@ fn open_lookups(database: &Database) -> fjall::Result<LookupTables> {
     })
 }
 
-/// Hints that are written at once when all of them are made.
+/// Entries per commit while building the index.
 const COMPLETE_COUNT: usize = 10_000;
 
 impl StateStore {
-    /// Puts all channels and users into the filter if that was never done.
+    /// Migration: builds the prefix filter if it is incomplete.
     fn complete_owners(&mut self) -> Result<(), StorageError> {
         let (owners, view) = (&self.tables.owners, self.snapshot());
         if view.contains_key(&owners.keyspace, owner::COMPLETE).map_err(read_error)? {
@@ -314,7 +315,7 @@ impl StateStore {
         self.write(batch, size).map_err(read_error)
     }
 
-    /// Makes the hints for all messages if that was never done.
+    /// Migration: builds the message index if it is incomplete.
     fn complete_lookups(&mut self) -> Result<(), StorageError> {
         let new = self.tables.lookups.new.clone();
         if new.get(lookup::COMPLETE).map_err(read_error)?.is_some() {
@@ -351,12 +352,12 @@ impl StateStore {
     }
 }
 
-/// Sealing memtables is the janitor's business, syncing the lane's.
+/// The flush scheduler seals memtables, and the state thread syncs.
 fn plain() -> KeyspaceCreateOptions {
     KeyspaceCreateOptions::default().manual_journal_persist(true).max_memtable_size(u64::MAX)
 }
 
-/// Read by range only, so filters are no use.
+/// Range reads do not use filters.
 fn by_range() -> KeyspaceCreateOptions {
     plain().filter_policy(FilterPolicy::disabled())
 }

@@ -1,5 +1,5 @@
-//! Rows of many prefixes in the order of keys. Users who come into a group together often stand together in the
-//! store, and a search costs as much as reading twenty rows.
+//! Reads many key prefixes with one iterator. Users added to a group channel together are often
+//! adjacent in the store, and a seek costs as much as reading twenty rows.
 
 use fjall::{Iter, Readable as _, Snapshot, UserKey, UserValue};
 
@@ -9,7 +9,7 @@ use crate::{
     keyspace::Table,
 };
 
-/// So many rows of others are passed before the next prefix is searched for.
+/// Unrelated rows to step over before seeking.
 const PASSED_MAX: usize = 8;
 
 pub(super) struct Walk<'a> {
@@ -17,7 +17,7 @@ pub(super) struct Walk<'a> {
     tables: &'a Tables,
     table: Table,
     rows: Option<Iter>,
-    /// The row on which the walk stands.
+    /// The iterator's current row.
     next: Option<(UserKey, UserValue)>,
 }
 
@@ -26,7 +26,7 @@ impl<'a> Walk<'a> {
         Self { snapshot, tables, table, rows: None, next: None }
     }
 
-    /// The rows whose keys begin so. Each prefix must stand behind the one before.
+    /// Visits the rows with this prefix. Prefixes must be passed in ascending order.
     pub(super) fn rows_of(
         &mut self,
         prefix: &[u8],

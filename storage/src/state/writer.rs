@@ -1,9 +1,9 @@
-//! The thread that owns the state database: writes in order, without fsync, many in one batch.
-//! Reads are handed to other threads with a view of what is committed at that moment, so that
-//! neither waits for the other. Rows gather on while reads ask for others.
+//! The state thread, which owns the state database. It batches writes in order, without a per-batch
+//! fsync. Reads run on other threads against a snapshot, so neither blocks the other. A read forces
+//! a commit only if it depends on pending rows.
 //!
-//! While a snapshot replaces a slot's rows, requests for that slot are held back; between two pieces of
-//! the replacement the others are served.
+//! While a snapshot is being installed, that Raft group's requests are deferred; other groups are
+//! served between steps.
 
 #[cfg(test)]
 mod tests;
@@ -39,64 +39,65 @@ use crate::{
     log::OnFatal,
 };
 
-/// How many bytes of rows go into one commit.
+/// Maximum row bytes per commit.
 const BATCH_SIZE_MAX: u64 = 4 << 20;
-/// So many committed bytes go to the disk ahead of their sync. Writes of the log wait while the disk takes them, so several
-/// megabytes at once would hold all senders up.
+/// Dirty bytes that trigger an early fsync. Log writes queue behind it, so flushing several
+/// megabytes at once would stall all senders.
 const DIRTY_SIZE_MAX: u64 = 768 << 10;
-/// How long rows may gather before they are committed, unless somebody asks for them. At 1,000 messages a second each wake-up and
-/// commit is shared by 100 of them.
+/// How long rows wait for a commit unless a read needs them. At 1,000 messages per second, 100
+/// share each wake-up and commit.
 const GATHER_TIME: Duration = Duration::from_millis(100);
-/// With so many bytes waiting rows are committed at once.
+/// Queued bytes that trigger an immediate commit.
 pub(super) const GATHER_SIZE_MAX: usize = 1 << 20;
-/// How far the threads of the state stand back for shards and the log, which every message waits for.
+/// State threads yield the CPU to shards and the log thread, which are on every message's critical
+/// path.
 const NICENESS: i32 = 5;
 
-/// Where requests come from.
+/// The receiving end of the request queue.
 pub(super) struct Inbox {
     pub(super) requests: flume::Receiver<Request>,
-    /// Bytes of rows in it.
+    /// Queued row bytes.
     pub(super) size: Arc<AtomicUsize>,
-    /// Whether somebody waits for more than rows to be taken over.
+    /// Whether a caller is waiting for a queued request.
     pub(super) hurry: Arc<AtomicBool>,
 }
 
 pub(super) struct Writer {
-    // They end before the database is closed.
+    // Dropped before the database.
     readers: Readers,
     store: StateStore,
     installs: Installs,
-    /// What is asked of slots whose rows are being replaced.
+    /// Requests for Raft groups that are installing a snapshot.
     held: BTreeMap<SlotId, Vec<Request>>,
     inbox: Inbox,
     alarm: Alarm,
     on_synced: OnSynced,
     sync_interval: Duration,
     sync_size_max: u64,
-    /// Taken over and not committed yet; when it is at the latest, and whom to tell.
+    /// Uncommitted rows, their commit deadline and the shards to notify.
     pending: Pending,
     commit_at: Option<Instant>,
     reports: Vec<(CompletionSender, usize)>,
-    /// What is committed, for the reads of this turn.
+    /// The snapshot shared by this turn's reads.
     view: Option<Arc<Reader>>,
-    /// Committed and not fsynced yet: the positions, and until when.
+    /// Committed but unsynced positions, and the sync deadline.
     unsynced: BTreeMap<SlotId, LogId>,
     sync_at: Option<Instant>,
     failure: Option<StorageError>,
     responses: Responses,
     idle_after: Duration,
     on_idle: OnIdle,
-    /// It was told that the lane is idle.
+    /// `on_idle` has been called for this idle period.
     is_idle: bool,
 }
 
-/// Has this thread, and those that it starts, stand back.
+/// Lowers the priority of this thread and the threads it spawns.
 pub(super) fn stand_back() {
-    // A kernel that refuses loses nothing else.
+    // Best effort.
     let _ = rustix::process::nice(NICENESS);
 }
 
-/// Opens the database on a thread of its own: the database's threads inherit that one's priority.
+/// Opens the database on a low-priority thread, so that fjall's workers inherit that priority.
 fn open_store(options: &StateOptions, alarm: Alarm) -> Result<StateStore, OpenError> {
     let opened = thread::scope(|scope| {
         let opener = scope.spawn(|| {
@@ -151,7 +152,7 @@ impl Writer {
         self.stop();
     }
 
-    /// Performs what waits, and a piece of a replacement. Whether there may be more to do.
+    /// Processes queued requests and one install step. Returns `false` on shutdown.
     fn turn(&mut self) -> bool {
         let first = if self.commit_at.is_some() { Some(None) } else { self.next() };
         let Some(first) = first else { return false };
@@ -184,7 +185,7 @@ impl Writer {
         true
     }
 
-    /// Lets rows gather in the queue. Nobody wakes this thread meanwhile but who is in a hurry.
+    /// Lets rows accumulate until the batch delay expires or an urgent request arrives.
     fn gather(&self) {
         while !self.inbox.hurry.swap(false, Ordering::Acquire)
             && let Some(left) = self.gather_time_left()
@@ -193,15 +194,15 @@ impl Writer {
         }
     }
 
-    /// `None`: there are no rows, or they are to be committed now.
+    /// Returns `None` if no rows are pending or a commit is due.
     fn gather_time_left(&self) -> Option<Duration> {
         let has_room = self.inbox.size.load(Ordering::Relaxed) < GATHER_SIZE_MAX;
         let commit_at = self.commit_at.filter(|_| has_room && self.held.is_empty())?;
         commit_at.checked_duration_since(Instant::now())
     }
 
-    /// Waits for a request, or until there is something else to do (`Some(None)`). `None`: all handles are
-    /// gone.
+    /// Waits for a request. Returns `Some(None)` if other work is due, and `None` once all handles
+    /// are dropped.
     fn next(&mut self) -> Option<Option<Request>> {
         let requests = &self.inbox.requests;
         let request = match self.sync_at {
@@ -229,7 +230,7 @@ impl Writer {
     fn perform(&mut self, request: Request) {
         self.is_idle = false;
         if self.failure.is_none() {
-            // Of a thread that reads.
+            // A reader thread may have raised the alarm.
             self.failure = self.alarm.raised().cloned();
         }
         if let Some(failure) = &self.failure {
@@ -245,12 +246,12 @@ impl Writer {
                 self.reports.push((from, size));
                 self.commit_at.get_or_insert_with(|| Instant::now() + GATHER_TIME);
                 if let Err(e) = self.pending.add(rows) {
-                    // A row was applied that can't be stored: a broken invariant of ours.
+                    // An applied row that cannot be encoded violates an internal invariant.
                     self.poison(&e.to_string());
                 }
             }
             Request::Query(query, slot, done) => {
-                // What was handed over before must be in the view.
+                // The snapshot must include earlier writes.
                 let needs_rows = match &query {
                     Query::Read(read) => self.pending.changes(read),
                     Query::Open | Query::Snapshot | Query::Hash => true,
@@ -320,7 +321,7 @@ impl Writer {
             Install::End => match self.installs.end(slot) {
                 Ok(()) => {
                     self.unsynced.remove(&slot);
-                    // It is answered with the slot as it is then.
+                    // Respond with the group's state once the install completes.
                     self.held.insert(slot, vec![Request::Query(Query::Open, slot, done)]);
                     return;
                 }
@@ -330,7 +331,7 @@ impl Writer {
         self.responses.push(done, result.map(|()| Outcome::Done));
     }
 
-    /// Goes on with the replacement of a slot's rows. When it is done, those who waited are served.
+    /// Advances a snapshot install, and serves the deferred requests when it completes.
     fn replace_more(&mut self) {
         let failure = self.failure.clone().or_else(|| self.alarm.raised().cloned());
         let replaced = match failure {
@@ -390,12 +391,12 @@ impl Writer {
     fn sync_if_due(&mut self) {
         let due = self.sync_at.is_some_and(|at| at <= Instant::now());
         if self.failure.is_none() && (due || self.store.unsynced_size() >= self.sync_size_max) {
-            // An error is told to everyone who asks from now on.
+            // A failure is reported to all later requests.
             let _ = self.sync();
         }
     }
 
-    /// A lane that is behind has no time for it.
+    /// Skipped while the state thread has a backlog.
     fn write_back_if_due(&mut self) {
         let is_behind = self.inbox.size.load(Ordering::Relaxed) >= GATHER_SIZE_MAX;
         let is_due = self.store.dirty_size() >= DIRTY_SIZE_MAX && !is_behind;
@@ -429,7 +430,7 @@ impl Writer {
         failure
     }
 
-    /// A replacement that is under way is for the next start.
+    /// An unfinished install resumes at the next startup.
     fn stop(&mut self) {
         self.refuse_held(&StorageError::Closed);
         self.commit();

@@ -1,4 +1,4 @@
-//! What the databases leave on the disk: while they are open, when they are closed, and after a kill.
+//! Disk usage and leftover files while running, after shutdown and after a crash.
 
 use std::{
     fs,
@@ -35,15 +35,14 @@ fn eventually(what: &str, is_so: impl Fn() -> bool) {
     }
 }
 
-/// Makes all journals of a closed database empty, and gives how many there were.
+/// Truncates all journals of a closed database and returns their count.
 fn empty_journals(database: &Path) -> usize {
     let entries = fs::read_dir(database).unwrap().map(|entry| entry.unwrap().path());
     let journals = entries.filter(|path| path.extension().is_some_and(|kind| kind == "jnl"));
     journals.map(|path| fs::write(path, []).unwrap()).count()
 }
 
-/// A kill in the middle of making a keyspace empty, as builds of before did it, left entries without
-/// the row that says whose they are.
+/// In older builds, a crash while clearing a keyspace could leave entries without a header row.
 #[test]
 fn rows_that_a_kill_brought_back_are_in_nobodys_way() {
     let dir = tempfile::tempdir().unwrap();
@@ -77,7 +76,7 @@ fn rows_that_a_kill_brought_back_are_in_nobodys_way() {
     assert!(tail == entries(1_001..2_001, 1_000), "{} entries", tail.len());
 }
 
-/// A cluster keeps entries for followers that are behind: longer than they may be in memory.
+/// A cluster retains entries for lagging followers long enough that they are flushed.
 #[test]
 fn what_was_flushed_and_purged_is_gone_without_a_restart() {
     let dir = large_dir();
@@ -96,7 +95,7 @@ fn what_was_flushed_and_purged_is_gone_without_a_restart() {
         }
     }
     client.settle();
-    // 40 MB are kept of 400; journals are 64 MB long.
+    // 40 of 400 MB are retained, and each journal is 64 MB.
     eventually("the disk stays full", || disk_size(dir.path()) < 300 << 20);
 }
 
@@ -126,7 +125,7 @@ fn persist(index: u64, rows: Vec<Row>) -> Persist {
     Persist { slot: SLOT, applied: LogId { term: 1, node: 1, index }, rows }
 }
 
-/// Nothing is left in the tables of a keyspace whose rows are all gone.
+/// A keyspace whose rows are all deleted has nothing in its tables.
 #[test]
 fn a_keyspace_without_rows_keeps_no_journals() {
     let dir = large_dir();
@@ -179,7 +178,7 @@ fn a_clean_stop_leaves_nothing_in_journals() {
     assert_eq!((rows.applied.unwrap().index, rows.cluster.len()), (50, 50));
 }
 
-/// Each keyspace remembers another commit, and a start writes them all at once.
+/// Keyspaces hold different commit numbers, and replay writes them all in one batch.
 #[test]
 fn a_start_after_which_nothing_was_written_is_followed_by_another() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! The log: stories, and the lane against its twin.
+//! Raft log scenarios, and comparison with the in-memory model.
 
 use std::{
     ops::Range,
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use super::{Client, large_dir, log_state, no_failure, small_dir};
 use crate::{LogLane, LogOptions, LogState, LogStorage, MemoryLog, Outcome};
 
-/// So small that long stories meet full, deleted, flushed and carried generations.
+/// Small limits, so that generations are filled, deleted, flushed and relocated.
 fn small_lane(path: &Path) -> LogLane {
     let options = LogOptions {
         generation_size_max: 8_000,
@@ -23,7 +23,7 @@ fn small_lane(path: &Path) -> LogLane {
     LogLane::open(&options, no_failure()).unwrap()
 }
 
-/// Runs a story on the lane and on its twin.
+/// Runs a scenario on disk and in memory.
 fn on_both(story: impl Fn(&dyn LogStorage, &Client)) {
     story(&MemoryLog::new(), &Client::new());
     let dir = tempfile::tempdir().unwrap();
@@ -167,7 +167,7 @@ fn everything_is_there_after_a_restart() {
     assert_eq!(before[1].tail.len(), 20);
 }
 
-/// Without deleting and carrying over, an idle group would keep every journal there ever was.
+/// Without deletion and relocation, an idle group would pin every journal.
 #[test]
 fn the_disk_holds_what_is_needed_and_little_more() {
     let dir = large_dir();
@@ -179,7 +179,7 @@ fn the_disk_holds_what_is_needed_and_little_more() {
     };
     let log = LogLane::open(&options, no_failure()).unwrap();
     append(&log, &client, 9, 0..3, 100);
-    // 300 MB through a log of which 20 entries are kept.
+    // Write 300 MB while retaining 20 entries.
     for round in 0..600u64 {
         append(&log, &client, 1, round * 10..round * 10 + 10, 50_000);
         if round > 2 {
@@ -223,7 +223,7 @@ fn a_slow_group_does_not_keep_what_a_busy_one_has_left() {
     assert_eq!(load(&log, &client, 1).tail, entries(7_496..7_500, 20_000));
 }
 
-/// What a log at rest holds is on disk: nothing of it has to be replayed at a start.
+/// An idle log is fully flushed, so startup has nothing to replay.
 #[test]
 fn a_log_at_rest_lets_go_of_its_memory() {
     let dir = tempfile::tempdir().unwrap();
@@ -252,7 +252,7 @@ fn a_log_at_rest_lets_go_of_its_memory() {
     assert_eq!(load(&log, &client, 1), before);
 }
 
-/// What a directory takes; what goes meanwhile takes nothing.
+/// A directory's disk usage, ignoring concurrently deleted files.
 pub(super) fn disk_size(path: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt as _;
     let Ok(entries) = std::fs::read_dir(path) else { return 0 };
@@ -352,7 +352,7 @@ fn any_op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Sends the same requests to both and compares every answer.
+/// Sends the same requests to both implementations and compares all responses.
 fn check(ops: Vec<Op>) {
     let dir = small_dir();
     let mut lane = Some(small_lane(dir.path()));
@@ -413,7 +413,7 @@ fn check(ops: Vec<Op>) {
                 each(&|log, client| log.read(group, start..start + count, size_max, client.done()));
             }
             Op::Load { group, tail } => {
-                // What is committed may be noted later than what was asked for earlier.
+                // `save_committed` is not ordered with queued requests.
                 settle();
                 each(&|log, client| log.load(group, tail, client.done()));
                 settle();

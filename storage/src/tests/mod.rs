@@ -1,6 +1,5 @@
-//! The contracts of [`LogStorage`](crate::LogStorage) and [`StateStorage`](crate::StateStorage):
-//! one suite for the lanes and for their twins in memory. The twins are the model; every answer
-//! of the lanes must be the same.
+//! Contract tests for [`LogStorage`](crate::LogStorage) and [`StateStorage`](crate::StateStorage).
+//! The in-memory implementations are the model, and the on-disk ones must respond identically.
 
 #![expect(
     clippy::unwrap_used,
@@ -24,7 +23,7 @@ use crate::{
     StorageError, completions,
 };
 
-/// A shard, as far as a lane can see: it has requests under way and takes their answers.
+/// A mock shard that submits requests and collects their responses.
 struct Client {
     sender: CompletionSender,
     receiver: flume::Receiver<Completion>,
@@ -47,14 +46,14 @@ impl Client {
         }
     }
 
-    /// Where the answer of the next request goes.
+    /// A response handle for the next request.
     fn done(&self) -> Done {
         let token = self.next_token.replace(self.next_token.get() + 1);
         self.under_way.set(self.under_way.get() + 1);
         self.sender.done(token)
     }
 
-    /// Waits for everything that is under way.
+    /// Waits for all requests in flight.
     fn settle(&self) -> Responses {
         let mut responses = Responses::new();
         while self.under_way.get() > 0 {
@@ -69,7 +68,7 @@ impl Client {
         responses
     }
 
-    /// Waits for everything and gives the last request's answer. All others must have succeeded.
+    /// Waits for all requests and returns the last response. The others must succeed.
     fn last(&self) -> Result<Outcome, StorageError> {
         let mut responses = self.settle();
         let (_, last) = responses.pop_last().unwrap();
@@ -80,13 +79,13 @@ impl Client {
     }
 }
 
-/// A directory for little, in memory where there is some: a new database makes hundreds of fsyncs, and answers the same
-/// without them.
+/// A directory for small data, on tmpfs if available, because creating a database takes hundreds of
+/// fsyncs.
 fn small_dir() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
-/// A directory for hundreds of megabytes: beside this program, because /tmp may lie in memory.
+/// A directory for hundreds of megabytes, next to the test binary because /tmp may be a tmpfs.
 fn large_dir() -> tempfile::TempDir {
     let program = std::env::current_exe().unwrap();
     tempfile::tempdir_in(program.parent().unwrap()).unwrap()

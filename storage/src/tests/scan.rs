@@ -1,4 +1,4 @@
-//! Searches: pages against a model of everything, and their bounds.
+//! Scan results compared with a model, and page limits.
 
 use std::sync::Arc;
 
@@ -349,7 +349,7 @@ fn a_message_is_found_by_id_however_far_from_its_place_it_stands() {
     });
 }
 
-/// What a search over all channels must find, from all messages.
+/// The expected result of a cross-channel scan.
 fn expected(
     all: &[SharedMessage],
     (above, below): (i64, i64),
@@ -373,8 +373,8 @@ fn expected(
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// Ids grow with the seq, but for neighbours that change places; channels of different length
-    /// begin and end at different times.
+    /// IDs increase with seq except for swapped neighbours. Channels differ in length and time
+    /// span.
     #[test]
     fn the_best_messages_of_all_channels_are_found(
         lengths in prop::collection::vec((0u64..120, 0i64..400, any::<bool>()), 1..6),

@@ -1,4 +1,4 @@
-//! Stories of the state, on the lane and on its twin in memory.
+//! State store scenarios, run on disk and in memory.
 
 mod eras;
 mod owners;
@@ -24,7 +24,7 @@ use crate::{
 
 fn options(path: &Path) -> StateOptions {
     StateOptions {
-        // So small that stories meet flushes and compactions.
+        // Small enough to trigger flushes and compactions.
         memtable_size_max: 20_000,
         new_hints_max: 200,
         sync_interval: Duration::from_millis(50),
@@ -36,12 +36,12 @@ fn small_lane(path: &Path) -> StateLane {
     StateLane::open(&options(path), no_failure(), Arc::new(|_| {})).unwrap()
 }
 
-/// Runs a story on the lane and on its twin.
+/// Runs a scenario on disk and in memory.
 pub(super) fn on_both(story: impl Fn(&dyn StateStorage, &Client)) {
     on_both_in(tempfile::tempdir().unwrap().path(), story);
 }
 
-/// The same with the lane in this directory.
+/// Like `on_both`, using the given directory.
 pub(super) fn on_both_in(path: &Path, story: impl Fn(&dyn StateStorage, &Client)) {
     story(&MemoryState::new(), &Client::new());
     story(&small_lane(path), &Client::new());
@@ -184,7 +184,7 @@ fn a_summary_that_wants_only_the_place_needs_no_room() {
     on_both(|state, client| {
         let stored = vec![Row::Message(message(1, 1_000_000))];
         state.persist(persist(SLOT, 1, stored), &client.sender);
-        // How many of ten show the message, and how many its content.
+        // Counts how many of ten summaries include the message, and its payload.
         let shown = |read_to| {
             let query = SummaryQuery { channel: group(), after: 0, count_max: 1, read_to };
             let read = Read::Summaries { uid: "ann".into(), items: vec![query; 10] };
@@ -239,7 +239,7 @@ fn single_messages_are_found_in_their_channel_only() {
         assert_eq!(found, expected);
         let found = find(state, client, other.clone(), sought());
         assert_eq!(found, [None, None, None, Some(2), None, None, None, None]);
-        // They come along with a snapshot, and go with the rows of before.
+        // Installing a snapshot indexes its messages and drops the replaced ones.
         let chunks = chunks(state, client, SLOT);
         state.persist(persist(SLOT, 2, vec![Row::Message(message(12, 5))]), &client.sender);
         assert_eq!(find(state, client, group(), vec![Sought::Id(12_000)]), [Some(12)]);
@@ -342,7 +342,7 @@ fn rows_are_taken_over_though_nobody_asks() {
         lane.persist(persist, &sender);
         assert_eq!(told(), size);
     }
-    // So many that they are committed before their time.
+    // Enough bytes to commit before the batch delay expires.
     let mut left = 0;
     for index in 3..30 {
         let persist = persist(SLOT, index, vec![Row::Message(message(index + 1, 100_000))]);

@@ -1,4 +1,4 @@
-//! Write-ahead logs: what a process leaves that is killed, and what a disk must not change of it.
+//! WAL crash recovery and corruption detection.
 
 use std::{
     fs::{self, File},
@@ -28,12 +28,12 @@ fn open_for(dir: &Path, gather_time: Duration) -> Result<LogLane, OpenError> {
     LogLane::open(&options, no_failure())
 }
 
-/// One whose database takes over nothing by itself.
+/// Opens a log with a batch delay too long to expire.
 fn open(dir: &Path) -> LogLane {
     open_for(dir, Duration::from_hours(1)).unwrap()
 }
 
-/// Writes what waits. Gives the number of the last append that is durable.
+/// Writes pending appends and returns the last durable append number.
 fn write((wal, file): &mut (Wal, File)) -> u64 {
     let mut durable = 0;
     while let Some(write) = wal.next_write().unwrap() {
@@ -43,7 +43,7 @@ fn write((wal, file): &mut (Wal, File)) -> u64 {
     durable
 }
 
-/// What a kill leaves of the files of an open log.
+/// Copies an open log's files, simulating a crash.
 fn killed(dir: &Path) -> tempfile::TempDir {
     fn copy(from: &Path, to: &Path) {
         fs::create_dir_all(to).unwrap();
@@ -65,7 +65,7 @@ fn file_of(dir: &Path) -> PathBuf {
     dir.join("log.0.wal")
 }
 
-/// A log of which this many entries are in the file alone, each in a record of its own.
+/// A crash image with `count` entries only in the WAL, one per record.
 fn left_with(count: u64) -> tempfile::TempDir {
     let dir = small_dir();
     let log = open(dir.path());
@@ -111,7 +111,7 @@ fn a_record_that_was_under_way_is_missing_and_an_earlier_one_is_damage() {
     fs::remove_file(damaged.path().join("log.synced")).unwrap();
     assert!(refusal(damaged.path()).contains("append 3 is missing before 4"));
 
-    // Of several at the end only one can have been under way.
+    // Only one record can have been in flight.
     let mut bytes = whole.clone();
     for record in [4, 5] {
         bytes[record * 4096 + 99] ^= 1;
@@ -121,7 +121,7 @@ fn a_record_that_was_under_way_is_missing_and_an_earlier_one_is_damage() {
     assert!(refused.contains("records 5 to 6 are not whole"), "{refused}");
 }
 
-/// A flush of much that is held takes several commits, and a kill may come between them.
+/// A large checkpoint takes several commits, and a crash can interrupt it.
 #[test]
 fn what_the_database_has_already_is_not_brought_in_twice() {
     let dir = small_dir();
@@ -134,7 +134,7 @@ fn what_the_database_has_already_is_not_brought_in_twice() {
         }
     }
     write(&mut wal);
-    // What is still to be written when the process dies is in the database.
+    // These entries reach the database but not the WAL.
     wal.0.append(1, entries(21..26, 100));
     log.read(1, 0..1, 1, client.done());
     client.settle();
@@ -204,7 +204,7 @@ fn cancelled_and_short_writes_are_retried_a_few_times() {
     }
 }
 
-/// A node that gets fewer shards, or another driver.
+/// Happens when a node restarts with fewer shards or another I/O driver.
 #[test]
 fn a_log_without_its_file_goes_on_with_what_was_in_it() {
     let left = left_with(3);
@@ -216,7 +216,7 @@ fn a_log_without_its_file_goes_on_with_what_was_in_it() {
     }
 }
 
-/// Its file is 16 MiB long. One group is never purged, one late, and one soon.
+/// The file is 16 MiB. One group is never purged, one late and one promptly.
 #[test]
 fn the_database_takes_over_and_the_file_is_used_again() {
     let dir = small_dir();
@@ -251,9 +251,9 @@ fn the_database_takes_over_and_the_file_is_used_again() {
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// By the write-ahead log, so many entries; written at once or with the next.
+    /// A WAL append: group, entry count, and whether to write immediately.
     Append(u16, u64, bool),
-    /// By the lane.
+    /// An append through the log thread.
     Large(u16),
     Truncate(u16, u64),
     Purge(u16, u64),
@@ -281,7 +281,7 @@ fn states(log: &dyn LogStorage) -> [LogState; 3] {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-    /// What was answered before a kill is there after it, in the order in which it was asked for.
+    /// Acknowledged requests survive a crash, in submission order.
     #[test]
     fn a_kill_changes_nothing_that_was_answered(ops in prop::collection::vec(any_op(), 1..60)) {
         let (dir, client) = (small_dir(), Client::new());
@@ -290,7 +290,7 @@ proptest! {
         let mut next = [1u64; 4];
         for (size, op) in (20..).zip(ops) {
             let mut on_both = |request: &dyn Fn(&dyn LogStorage)| {
-                // openraft waits for such answers before it appends more.
+                // openraft waits for these responses before appending more.
                 write(&mut wal);
                 request(&log);
                 request(&model);

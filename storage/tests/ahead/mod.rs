@@ -1,14 +1,14 @@
-//! A thread that writes ahead, as a shard does.
+//! A thread that writes the WAL, as a shard does.
 
 use std::{iter, os::unix::fs::FileExt as _, thread};
 
 use bytes::Bytes;
 use jindou_storage::{Done, LogLane, Outcome};
 
-/// A group, its entries, and who waits for them.
+/// A group, its entries and the response handle.
 pub(crate) type Append = (u16, Vec<(u64, Bytes)>, Done);
 
-/// Starts one, if the log has a write-ahead log for it.
+/// Starts the thread if the log has an unclaimed WAL.
 pub(crate) fn start(log: &LogLane) -> Option<flume::Sender<Append>> {
     let (mut wal, file) = log.take_wal()?;
     let (sender, inbox) = flume::unbounded::<Append>();

@@ -1,4 +1,4 @@
-//! Numbers that look random, the same for the same seed.
+//! A seeded xorshift generator.
 
 use std::hash::{BuildHasher as _, RandomState};
 

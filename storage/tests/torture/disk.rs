@@ -1,4 +1,4 @@
-//! What is wrong with the disk in one life of the process.
+//! The disk fault injected into one run.
 
 use std::{
     path::Path,
@@ -11,11 +11,11 @@ use crate::dice::Dice;
 #[derive(Clone, Copy)]
 pub(crate) enum Disk {
     Good,
-    /// Files do not grow beyond so many blocks of 512 bytes: journals grow a little beyond 64 MB.
+    /// A file size limit in 512-byte blocks. Journals grow slightly beyond 64 MB.
     ShortFiles(u64),
-    /// Each fsync takes so many µs more.
+    /// Added fsync latency in µs.
     Slow(u64),
-    /// After so many bytes it is full.
+    /// Bytes until the disk is full.
     Full(u64),
 }
 
@@ -29,12 +29,12 @@ impl Disk {
         }
     }
 
-    /// Whether a process may end because of it.
+    /// Whether the fault may make the child exit.
     pub(crate) fn may_fail(self) -> bool {
         matches!(self, Self::ShortFiles(_) | Self::Full(_))
     }
 
-    /// Starts a program on it.
+    /// A command that runs a binary with this fault.
     pub(crate) fn command(self, program: &Path) -> Command {
         let mut command = Command::new("sh");
         let limit = match self {

@@ -1,10 +1,11 @@
-//! A process writes log and state as a node does, takes over snapshots, and is killed again and again: at
-//! any moment, when a file appears, moves or goes, while it starts. In some of its lives the disk is slow, or
-//! full. Each start checks that all that was acknowledged is there, and that neither disk nor memory nor
-//! what it has to read is much more than what is needed.
+//! Crash torture test. A child writes log and state and installs snapshots as a node does. It is
+//! killed repeatedly: at random times, on file system events and during startup, sometimes with a
+//! slow or full disk. Each restart checks that acknowledged data survived, and that disk usage,
+//! memory and recovery reads are bounded.
 //!
-//! A quarter of an hour of it:
-//! `JINDOU_TORTURE_SECONDS=900 cargo test --release -p jindou-storage --test torture -- --nocapture`
+//! To run it for 15 minutes:
+//! `JINDOU_TORTURE_SECONDS=900 cargo test --release -p jindou-storage --test torture --
+//! --nocapture`
 
 #![expect(
     clippy::unwrap_used,
@@ -37,21 +38,21 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
 const DIR: &str = "JINDOU_TORTURE_DIR";
 const SEED: &str = "JINDOU_TORTURE_SEED";
-/// What the process was told is durable: a file beside its data.
+/// The file that lists the child's acknowledged writes.
 const TOLD: &str = "told";
-/// A process lives so long at most, or three times as long as it takes until its first answer.
+/// A child's maximum lifetime, unless three times its time to first response is longer.
 const LIFE: Duration = Duration::from_millis(1_500);
-/// Of so many lives one is long enough to take a snapshot over, on a slow machine too.
+/// Enough runs for one to install a snapshot, even on a slow machine.
 const LIFE_COUNT_MAX: u32 = 100;
 
-/// `<word> <group>`, and the highest number that was told of it.
+/// The highest reported number for each `<label> <group>`.
 type Told = BTreeMap<String, u64>;
 
 #[test]
 fn nothing_acknowledged_is_lost_whenever_the_process_dies() {
     let long = std::env::var("JINDOU_TORTURE_SECONDS").ok().map(|text| text.parse().unwrap());
     let seconds = long.unwrap_or(30);
-    // Each run of the tests tries the same lives, a long one others.
+    // The default test uses a fixed seed; a long one uses a random seed.
     let seed = std::env::var(SEED).ok().map(|text| text.parse().unwrap());
     let mut dice = Dice::new(seed.or(long.is_none().then_some(0x9e37_79b9_7f4a_7c15)));
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -63,7 +64,7 @@ fn nothing_acknowledged_is_lost_whenever_the_process_dies() {
         || (lives < LIFE_COUNT_MAX && !is_copied(&told))
     {
         lives += 1;
-        // None was long enough yet.
+        // No run has been long enough yet.
         if begun.elapsed() >= Duration::from_secs(seconds) {
             life = life.map(|life: Duration| (2 * life).min(Duration::from_secs(60)));
         }
@@ -89,8 +90,8 @@ fn lines_of(told: &Told) -> String {
     told.iter().map(|(key, number)| format!("{key} {number}\n")).collect()
 }
 
-/// Starts the process, kills it and takes down what it was told. The first one, whose `life` is not known,
-/// has a good disk.
+/// Starts a child, kills it and records its reports. The first run has no `lifetime` and uses a
+/// healthy disk.
 fn live(dir: &Path, told: &mut Told, seed: u64, life: Option<Duration>) -> Result<(), String> {
     let mut dice = Dice::new(Some(seed));
     let (disk, moment) = match life {
@@ -137,12 +138,12 @@ fn live(dir: &Path, told: &mut Told, seed: u64, life: Option<Duration>) -> Resul
     if is_expected { Ok(()) } else { Err(format!("{status}\n{}", errors.join("\n"))) }
 }
 
-/// When the process dies.
+/// When to kill the child.
 enum Moment {
-    /// With its first response.
+    /// On its first response.
     Response,
     After(Duration),
-    /// So long after something has happened in a directory so many times.
+    /// A delay of `then` after `count` events in a directory.
     Event {
         seen: Inotify,
         count: usize,
@@ -166,7 +167,7 @@ impl Moment {
         Self::Event { seen, count: usize::try_from(dice.below(12)).unwrap() + 1, then, life }
     }
 
-    /// Waits for the moment, or the end of the process.
+    /// Waits for the trigger or the child's exit.
     fn await_in(self, child: &mut Child, responses: &mpsc::Receiver<()>) {
         match self {
             Self::Response => {
@@ -189,7 +190,7 @@ impl Moment {
     }
 }
 
-/// All directories in which files come and go.
+/// All storage directories, recursively.
 fn directories(dir: &Path) -> Vec<PathBuf> {
     let (mut found, mut next) = (Vec::new(), 0);
     found.extend(
@@ -207,7 +208,7 @@ fn directories(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The process.
+/// The child process.
 #[test]
 fn child() {
     if let Ok(dir) = std::env::var(DIR) {

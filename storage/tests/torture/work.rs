@@ -1,5 +1,5 @@
-//! The process that is killed: entries are appended, applied when they are durable, and purged when
-//! what they did is.
+//! The child's workload: appends entries, applies them once durable, and purges them once the state
+//! is synced.
 
 use std::{
     collections::BTreeMap, fs, io::Write as _, os::unix::fs::MetadataExt as _, path::Path,
@@ -19,20 +19,20 @@ use jindou_storage::{
 
 use crate::{Told, ahead, dice::Dice};
 
-/// How the process ends when a write failed, or a start for want of room.
+/// The exit code after a failed write, or a startup on a full disk.
 pub(crate) const FATAL: i32 = 17;
 
 const GROUP_COUNT: u16 = 8;
 const IN_FLIGHT: usize = 8;
-/// Rows that are written again and again.
+/// The number of repeatedly overwritten rows.
 const KEY_COUNT: u64 = 200;
-/// One message in so many entries.
+/// Entries per message.
 const MESSAGE_EVERY: u64 = 20;
-/// What there may be of a thing beyond three times of what is needed.
+/// Allowed usage of each resource beyond three times the live data.
 const MORE: [(&str, u64); 3] = [
     // Journals of both databases, and tables that wait for their compaction.
     ("disk", 640 << 20),
-    // What journals hold, while it is brought into tables.
+    // Journal contents during replay.
     ("memory", 640 << 20),
     // Journals, twice.
     ("read", 640 << 20),
@@ -50,7 +50,7 @@ fn fatal() -> OnFatal {
     })
 }
 
-/// What was opened. A start on a full disk ends as a write does.
+/// Unwraps an open result. A full disk exits like a failed write.
 fn opened<T>(result: Result<T, OpenError>) -> T {
     result.unwrap_or_else(|e| {
         eprintln!("{e}");
@@ -60,14 +60,14 @@ fn opened<T>(result: Result<T, OpenError>) -> T {
     })
 }
 
-/// The number behind a word in a file of /proc/self.
+/// Reads a numeric field from a file in /proc/self.
 fn figure(file: &str, word: &str) -> u64 {
     let text = fs::read_to_string(format!("/proc/self/{file}")).unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix(word)).unwrap();
     line.split_whitespace().next().unwrap().parse().unwrap()
 }
 
-/// Replaces a slot by what it holds, some times. Whoever looks finds it whole.
+/// Reinstalls a Raft group's own snapshot several times and verifies its rows.
 fn copy_over(state: &StateLane, slot: SlotId) -> Option<()> {
     for _ in 0..3 {
         let Ok(Outcome::Snapshot(mut reader)) = wait(|done| state.snapshot(slot, done)) else {
@@ -86,7 +86,7 @@ fn copy_over(state: &StateLane, slot: SlotId) -> Option<()> {
     Some(())
 }
 
-/// What an entry holds: mostly little, sometimes much, so that journals fill.
+/// An entry's contents: usually small, sometimes large to fill the journals.
 fn entry(group: u16, index: u64) -> Bytes {
     let mix = (index + u64::from(group)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
     let size = if mix.is_multiple_of(4) { 60_000 } else { 20 + mix % 1_500 };
@@ -95,7 +95,7 @@ fn entry(group: u16, index: u64) -> Bytes {
     bytes.into()
 }
 
-/// Outbox rows come and go for a while, then there are none for long.
+/// Alternates between outbox churn and long periods without outbox rows.
 fn has_outbox(index: u64) -> bool {
     (index / 500).is_multiple_of(3)
 }
@@ -104,7 +104,7 @@ fn applied(index: u64) -> LogId {
     LogId { term: 1, node: 1, index }
 }
 
-/// What the entry at `index` does.
+/// The rows of entry `index`.
 fn persist(slot: SlotId, index: u64) -> Persist {
     let mut rows = vec![
         Row::ClusterKey { key: (index % KEY_COUNT).to_string(), value: entry(slot.0, index) },
@@ -137,7 +137,7 @@ fn persist(slot: SlotId, index: u64) -> Persist {
     Persist { slot, applied: applied(index), rows }
 }
 
-/// The slot's rows are those of all entries up to the applied one, and of none behind it.
+/// Checks that the rows reflect exactly the entries up to the applied position.
 fn check_rows(slot: u16, rows: &SlotRows) -> u64 {
     let last = rows.applied.map_or(0, |applied| applied.index);
     let expected =
@@ -163,7 +163,7 @@ fn load(log: &LogLane, group: u16) -> LogState {
 
 fn size_of(path: &Path) -> u64 {
     let size = |entry: std::io::Result<fs::DirEntry>| {
-        // fjall clears up meanwhile.
+        // fjall deletes files concurrently.
         let Ok(entry) = entry else { return 0 };
         match entry.metadata() {
             Ok(meta) if meta.is_dir() => size_of(&entry.path()),
@@ -174,7 +174,7 @@ fn size_of(path: &Path) -> u64 {
     fs::read_dir(path).map_or(0, |entries| entries.map(size).sum())
 }
 
-/// How much of a group's log is kept behind what is durable.
+/// Entries retained before a group's synced position.
 fn kept(group: u16) -> u64 {
     match group {
         3 => 400,
@@ -184,7 +184,7 @@ fn kept(group: u16) -> u64 {
 }
 
 pub(crate) fn run(dir: &Path, told: &Told, mut dice: Dice) {
-    // The test's name may stand in the first line.
+    // The test harness may have left the first line unfinished.
     println!();
     let (disk, read) = (size_of(dir), figure("io", "rchar:"));
     let small = dice.one_in(2);
@@ -224,7 +224,7 @@ pub(crate) fn run(dir: &Path, told: &Told, mut dice: Dice) {
         tell(what, 0, size);
         assert!(size <= 3 * needed + more, "{what}: {size} bytes, and {needed} are needed");
     }
-    // Some groups sleep, and what they hold outlives everyone else's.
+    // Some groups stay idle, so their entries outlive all others.
     let awake = u16::try_from(dice.below(u64::from(GROUP_COUNT))).unwrap() + 1;
     if awake < GROUP_COUNT {
         let state = state.clone();
@@ -248,7 +248,7 @@ pub(crate) fn run(dir: &Path, told: &Told, mut dice: Dice) {
 
 struct Work<'a> {
     log: &'a LogLane,
-    /// The way of the groups that write ahead, if there is one in this life.
+    /// The WAL writer, if this run has one.
     ahead: Option<flume::Sender<ahead::Append>>,
     state: &'a StateLane,
     sender: CompletionSender,
@@ -258,7 +258,7 @@ struct Work<'a> {
 }
 
 impl Work<'_> {
-    /// Checks what is there of a group, and applies what was not. Gives how many bytes that is.
+    /// Verifies a group and applies its remaining entries. Returns its live data size.
     fn take_up(&mut self, group: u16, told: &Told) -> u64 {
         let told = |word: &str| told.get(&format!("{word} {group}")).copied().unwrap_or(0);
         let log = load(self.log, group);
@@ -308,7 +308,7 @@ impl Work<'_> {
         let applied = &mut self.applied[usize::from(group)];
         *applied += 1;
         let persist = persist(SlotId(group), *applied);
-        // A node stops taking sends when so much is under way.
+        // A node applies backpressure at this queue size.
         while self.state.queue_size() > 32 << 20 {
             std::thread::yield_now();
         }

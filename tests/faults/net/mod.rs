@@ -1,5 +1,5 @@
-//! Hosts for nodes: network namespaces of the test's own making, with a wire between them that can
-//! be cut and slowed down; or loopback where namespaces are refused.
+//! The test network: a namespace per node, connected by a switch that can drop and delay packets.
+//! Falls back to loopback if namespaces are not permitted.
 
 mod namespace;
 mod switch;
@@ -18,18 +18,18 @@ use namespace::Namespace;
 use switch::Switch;
 pub use switch::{Host, Wire};
 
-/// Where the clients are.
+/// The clients' host.
 const CLIENTS: Host = 254;
 
 /// A network for nodes, and for the clients of this thread and those that it starts.
 pub enum Network {
-    /// A host for each.
+    /// A separate host for each node.
     Hosts(Switch),
-    /// All on one host, whose packets nothing touches.
+    /// One shared host, without fault injection.
     Loopback,
 }
 
-/// Runs a test on a thread of its own with a network of its own.
+/// Runs a test on a new thread with a private network.
 pub fn with_network<T: Send>(test: impl FnOnce(&Network) -> T + Send) -> T {
     thread::scope(|scope| {
         let thread = scope.spawn(|| test(&Network::new()));
@@ -38,13 +38,13 @@ pub fn with_network<T: Send>(test: impl FnOnce(&Network) -> T + Send) -> T {
 }
 
 impl Network {
-    /// From here on this thread, and what it starts, sees the hosts of this network only.
+    /// Confines this thread and its descendants to a new network.
     fn new() -> Self {
         let refused = |e: &dyn std::fmt::Display| {
             eprintln!("no network namespaces ({e}): all nodes share the loopback of this host");
             Self::Loopback
         };
-        // Tried on another thread: what is half done cannot be undone.
+        // Probe on another thread first, because a partial setup cannot be undone.
         if let Err(e) = Namespace::new(address(CLIENTS)) {
             return refused(&e);
         }
@@ -58,7 +58,7 @@ impl Network {
         }
     }
 
-    /// A place for a node; `host` is counted from 1.
+    /// Creates a location for a node; hosts are numbered from 1.
     pub fn place(&self, host: Host) -> io::Result<Place> {
         match self {
             Self::Loopback => Ok(Place::Loopback(Ports::reserve())),
@@ -71,7 +71,7 @@ impl Network {
         }
     }
 
-    /// Takes a host off the wire, or puts it back, for everybody; `others` are the other hosts.
+    /// Disconnects a host from the clients and the `others`, or reconnects it.
     pub fn set_unplugged(&self, host: Host, others: &[Host], cut: bool) {
         let wire = Wire { cut, ..Wire::default() };
         let switch = self.wire().unwrap();
@@ -81,7 +81,7 @@ impl Network {
         }
     }
 
-    /// The wire, if there is one that can be changed.
+    /// The switch, if the network supports fault injection.
     pub fn wire(&self) -> Option<&Switch> {
         match self {
             Self::Hosts(switch) => Some(switch),
@@ -104,7 +104,7 @@ mod tests {
 
     use super::*;
 
-    /// A host that sends back what it gets on port 7; it lives as long as the second value.
+    /// Starts an echo server on port 7 of a new host, which lives as long as the second value.
     fn echo(network: &Network, host: Host) -> (Child, Spawn) {
         let Place::Host { spawn, .. } = network.place(host).unwrap() else {
             panic!("no host");
@@ -115,7 +115,7 @@ mod tests {
         (spawn(command).unwrap(), spawn)
     }
 
-    /// No test: what [`echo`] starts.
+    /// The child process of [`echo`], not a test.
     #[test]
     fn echo_process() {
         if std::env::var_os("JINDOU_ECHO").is_none() {
@@ -162,7 +162,7 @@ mod tests {
             wire.set(1, CLIENTS, Wire { cut: true, ..Wire::default() });
             assert!(round_trip(&mut socket, Duration::from_millis(300)).is_err());
             wire.heal();
-            // What was lost comes by TCP's own repeats.
+            // TCP retransmits the lost packets.
             socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
             socket.read_exact(&mut [0]).unwrap();
             let delay = Duration::from_millis(30);
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn two_networks_do_not_meet() {
-        // Both networks are there, and the first has been tried.
+        // The first barrier waits until both networks exist and the first has been probed.
         let (tried, over) = (Barrier::new(2), Barrier::new(2));
         thread::scope(|scope| {
             scope.spawn(|| {

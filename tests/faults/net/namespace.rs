@@ -1,4 +1,4 @@
-//! A network of its own for a process: one tunnel device, and a thread that lives in there.
+//! A network namespace with one TUN device and a thread that runs inside it.
 
 use std::fs::File;
 use std::io;
@@ -13,14 +13,14 @@ use super::sys;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// A nameless network namespace. It is gone with its thread and the processes that were started in
-/// it; nothing needs to be swept.
+/// An anonymous network namespace. It disappears with its thread and processes, so it needs no
+/// cleanup.
 pub struct Namespace {
     jobs: Sender<Job>,
 }
 
 impl Namespace {
-    /// A namespace with this address, and the far end of its tunnel.
+    /// Creates a namespace with this address. Also returns its TUN device.
     pub fn new(address: Ipv4Addr) -> io::Result<(Self, File)> {
         let (jobs, queue) = mpsc::channel::<Job>();
         let (ready, made) = mpsc::channel();
@@ -34,7 +34,7 @@ impl Namespace {
         Ok((Self { jobs }, tunnel))
     }
 
-    /// Starts a process in there; it is killed when the namespace is dropped.
+    /// Starts a process in the namespace; it is killed when the namespace is dropped.
     pub fn spawn(&self, command: Command) -> io::Result<Child> {
         let (done, child) = mpsc::channel();
         let job = move || {
@@ -45,8 +45,8 @@ impl Namespace {
     }
 }
 
-/// Gives this thread, and all threads and processes it starts from now on, a network of its own
-/// with one address; the far end of the tunnel through which it sees others.
+/// Moves this thread, and all threads and processes that it starts later, into a new namespace with
+/// one address. Returns its TUN device.
 pub fn enter(address: Ipv4Addr) -> io::Result<File> {
     unshare(CloneFlags::CLONE_NEWNET)?;
     let tunnel = sys::tunnel("t0")?;

@@ -1,6 +1,6 @@
-//! The wire between namespaces: it takes packets from each tunnel and puts them into another, or
-//! late, or not at all. In this process, so that any kernel with tunnels can lose packets one way
-//! only, delay them and forget some; netem and packet filters are often missing.
+//! A user-space switch between namespaces that forwards, delays or drops packets. It provides
+//! one-way partitions, latency and loss on any kernel with TUN devices; netem and packet filters
+//! are often unavailable.
 
 use std::collections::{BTreeMap, BinaryHeap, HashMap};
 use std::fs::File;
@@ -15,34 +15,34 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
-/// A host: the last part of its address.
+/// A host, identified by the last octet of its address.
 pub type Host = u8;
 
-/// What happens to packets of one direction between two hosts.
+/// The faults applied to one direction between two hosts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Wire {
-    /// None arrives.
+    /// Drops all packets.
     pub cut: bool,
-    /// Each arrives so late.
+    /// The fixed delay.
     pub delay: Duration,
-    /// And up to so much later; packets stay in order.
+    /// The maximum additional random delay; packets stay in order.
     pub jitter: Duration,
-    /// So many of a thousand are lost.
+    /// Packet loss, per thousand.
     pub loss: u32,
 }
 
-/// Packets on their way for longer than no time, by when they arrive.
+/// Delayed packets, by arrival time.
 #[derive(Default)]
 struct Late {
     heap: BinaryHeap<Packet>,
-    /// When the last of each direction arrives: none overtakes it.
+    /// The latest arrival time in each direction, which prevents reordering.
     last: HashMap<(Host, Host), Instant>,
     count: u64,
 }
 
 struct Packet {
     due: Instant,
-    /// Packets of one moment keep their order.
+    /// Orders packets with the same arrival time.
     place: u64,
     to: Host,
     bytes: Vec<u8>,
@@ -76,7 +76,7 @@ struct Shared {
     stop: AtomicBool,
 }
 
-/// The wire. Dropping it ends its threads.
+/// The switch. Dropping it stops its threads.
 pub struct Switch {
     shared: Arc<Shared>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -105,12 +105,12 @@ impl Switch {
         self.threads.lock().unwrap().push(thread);
     }
 
-    /// Changes one direction.
+    /// Sets the impairment of one direction.
     pub fn set(&self, from: Host, to: Host, wire: Wire) {
         self.shared.wires.write().unwrap().insert((from, to), wire);
     }
 
-    /// Everything arrives at once again.
+    /// Removes all impairments.
     pub fn heal(&self) {
         self.shared.wires.write().unwrap().clear();
     }
@@ -131,7 +131,7 @@ impl Shared {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Takes what `from` sends, until the switch is dropped.
+    /// Forwards packets from a host until the switch is dropped.
     fn carry(&self, from: Host, mut tunnel: &File) {
         let mut dice = ChaCha8Rng::seed_from_u64(from.into());
         let mut packet = vec![0; 65_536];
@@ -180,7 +180,7 @@ impl Shared {
     fn put(&self, to: Host, packet: &[u8]) {
         let tunnel = self.tunnels.read().unwrap().get(&to).cloned();
         if let Some(tunnel) = tunnel {
-            // A host that cannot take it loses it, as on any wire.
+            // A host that cannot accept the packet loses it, as on a real network.
             let _ = (&*tunnel).write(packet);
         }
     }

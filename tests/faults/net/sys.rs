@@ -1,4 +1,4 @@
-//! The two things about namespaces that no safe function offers.
+//! The two namespace operations that have no safe wrapper.
 
 #![expect(unsafe_code, reason = "an ioctl, and a hook between fork and exec")]
 
@@ -22,8 +22,8 @@ struct Request {
 /// From `linux/if_tun.h`: _IOW('T', 202, int).
 const TUNSETIFF: libc::c_ulong = 0x4004_54ca;
 
-/// Makes a tunnel device of this name in the namespace of this thread. What the kernel sends through
-/// it is read from the file, a packet each time; what is written arrives.
+/// Creates a TUN device in this thread's namespace. Each read from the file returns one outgoing
+/// packet, and each write injects one.
 pub fn tunnel(name: &str) -> io::Result<File> {
     let device = File::options().read(true).write(true).open("/dev/net/tun")?;
     let flags = libc::c_short::try_from(libc::IFF_TUN | libc::IFF_NO_PI);
@@ -37,7 +37,7 @@ pub fn tunnel(name: &str) -> io::Result<File> {
     }
 }
 
-/// Starts a process that ends when this thread does: nothing outlives a test, however it ends.
+/// Starts a process that is killed when this thread exits, so that it cannot outlive the test.
 pub fn spawn_tied(mut command: Command) -> io::Result<Child> {
     // SAFETY: the hook makes one system call and allocates nothing.
     unsafe {

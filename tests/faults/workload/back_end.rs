@@ -1,5 +1,5 @@
-//! What a business asks over HTTP, of any node: history, conversations, who is online; and what it
-//! changes: members, read positions. At the end it asks every node.
+//! A backend that uses any node's HTTP API to read history, conversations and presence, and to
+//! change members and read positions. At the end it queries every node.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,10 +14,10 @@ use crate::support::client::{Channel, GROUP, PERSON};
 use crate::support::node::Door;
 use jindou_history::{Conversation, Counts, Membership, Position, Presence, Read};
 
-/// The name of this reader.
+/// This reader's name in the history.
 const READER: &str = "back end";
 
-/// What a back end does, a thread each.
+/// The backend's tasks, one per thread.
 #[derive(Clone, Copy)]
 pub(super) enum Work {
     History,
@@ -37,7 +37,7 @@ pub(super) struct BackEnd<'a> {
 }
 
 impl<'a> BackEnd<'a> {
-    /// Does one thing all the time.
+    /// Runs one task until the workload ends.
     pub(super) fn work(&mut self, work: Work) {
         match work {
             Work::History => self.read_history(),
@@ -51,7 +51,7 @@ impl<'a> BackEnd<'a> {
         Self { world, route: Route::new(world, 0, seed) }
     }
 
-    /// Asks some node once; silence is told.
+    /// Sends one request to a node, and records a timeout.
     fn ask(&mut self, path: &str, body: &Value) -> io::Result<Value> {
         let (api, node) = self.route.api();
         let (start, sent) = (Instant::now(), self.world.now());
@@ -63,7 +63,8 @@ impl<'a> BackEnd<'a> {
         answer
     }
 
-    /// Asks until it is done, which must not take for ever; when it was asked first, and answered.
+    /// Retries until success or the end of `phase`. Returns the times of the first attempt and of
+    /// the success.
     fn insist(&mut self, path: &str, body: &Value, phase: Phase) -> (u64, Option<u64>) {
         let sent = self.world.now();
         while self.world.phase() <= phase {
@@ -87,7 +88,7 @@ impl<'a> BackEnd<'a> {
                 world.record(|h| h.memberships.push(change));
             }
         }
-        // The two of a chat belong to it for ever.
+        // Both users of a person channel are permanent members.
         for (writer, reader) in &world.plan.persons {
             for uid in [writer, reader] {
                 let channel = World::name(writer, &Channel::person(reader));
@@ -98,7 +99,7 @@ impl<'a> BackEnd<'a> {
         }
     }
 
-    /// A channel as one of its users names it.
+    /// A random channel, and a user from whose side it is named.
     fn some_channel(&mut self) -> (String, Channel) {
         let (groups, persons) = (&self.world.plan.groups, &self.world.plan.persons);
         let place = self.route.below(groups.len() + persons.len());
@@ -111,7 +112,7 @@ impl<'a> BackEnd<'a> {
         }
     }
 
-    /// Reads the end of one channel after the other, now and then all of it.
+    /// Reads the tails of random channels, and occasionally a whole channel.
     fn read_history(&mut self) {
         let mut known = std::collections::HashMap::<String, u32>::new();
         while self.world.phase() == Phase::Running {
@@ -128,7 +129,7 @@ impl<'a> BackEnd<'a> {
         }
     }
 
-    /// Reads a channel at one node; its last seq.
+    /// Reads a channel from one node and returns its last seq.
     fn read(
         &self,
         door: &Door,
@@ -152,7 +153,7 @@ impl<'a> BackEnd<'a> {
         Ok(last)
     }
 
-    /// Looks at a reader's conversations, or says that it has read one.
+    /// Lists a reader's conversations, or marks one as read.
     fn read_conversations(&mut self) {
         while self.world.phase() == Phase::Running {
             self.world.pause(Phase::Running, Duration::from_millis(250));
@@ -224,7 +225,7 @@ impl<'a> BackEnd<'a> {
         groups.map(|(group, _)| group.id.clone()).chain(persons).collect()
     }
 
-    /// Takes readers out of groups, and puts them back.
+    /// Removes readers from group channels and adds them back.
     fn move_members(&mut self) {
         let world = self.world;
         while world.phase() == Phase::Running {
@@ -259,7 +260,7 @@ impl<'a> BackEnd<'a> {
         }
     }
 
-    /// Who is online, by one node; those who are.
+    /// Returns the users that one node reports as online.
     fn presence(&self, door: &Door) -> io::Result<BTreeSet<String>> {
         let plan = &self.world.plan;
         let readers = plan.readers.iter().map(|reader| reader.uid.clone());
@@ -278,7 +279,7 @@ impl<'a> BackEnd<'a> {
         Ok(online)
     }
 
-    /// What every node says when nothing goes on any more, and what every reader got.
+    /// Records every node's final state, and waits for outstanding pushes.
     pub(super) fn look_at_the_end(&mut self) {
         let (world, doors) = (self.world, self.world.doors());
         let heal = limits().heal;
@@ -294,7 +295,7 @@ impl<'a> BackEnd<'a> {
                 lasts.push((World::name(&uid, &channel), last));
             }
         }
-        // Every reader gets all that there is, or has had the time for it.
+        // Wait until every reader has all messages, or the limit expires.
         let end = Instant::now() + heal;
         while Instant::now() < end && !self.all_pushed(&lasts) {
             std::thread::sleep(Duration::from_millis(50));
@@ -315,7 +316,7 @@ impl<'a> BackEnd<'a> {
             world.plan.readers.iter().map(|reader| reader.uid.clone()).collect();
         let due = last_fault.unwrap_or(0) + heal.as_nanos() as u64;
         for door in &doors {
-            // Right at once, or asked once more when it must be.
+            // Poll until presence is correct, with one last query after the deadline.
             while !self.presence(door).is_ok_and(|online| expected == online) {
                 if world.now() > due {
                     let _ = self.presence(door);
@@ -326,7 +327,7 @@ impl<'a> BackEnd<'a> {
         }
     }
 
-    /// Asks until it is answered.
+    /// Retries until the probe succeeds.
     fn until<T>(&self, what: &str, mut probe: impl FnMut() -> io::Result<T>) -> T {
         let end = Instant::now() + PATIENCE;
         loop {
@@ -341,7 +342,7 @@ impl<'a> BackEnd<'a> {
     fn all_pushed(&self, lasts: &[(String, u32)]) -> bool {
         let pushed = self.world.pushed.lock().unwrap();
         self.world.plan.readers.iter().all(|reader| {
-            // Who was away at the end of a channel need not have been pushed it.
+            // A reader that had left the channel need not have received its last messages.
             let stays = |of: &&Channel| {
                 self.world
                     .plan

@@ -1,6 +1,6 @@
-//! Clients of a cluster, and what they did and saw: writers that send on a schedule and again what
-//! was not acknowledged, readers that listen and catch up, a back end that reads, changes members
-//! and asks who is online. All of them go to the next node when one fails them.
+//! The client workload and its history. Writers send on a schedule and retry unacknowledged
+//! messages, readers receive and catch up, and a backend reads, changes members and queries
+//! presence. All fail over to another node on error.
 
 mod back_end;
 mod plan;
@@ -29,18 +29,18 @@ pub use plan::{Plan, Size};
 use reader::Reader;
 use writer::Writer;
 
-/// A connection that said nothing for so long, though it was pinged, is given up.
+/// A connection is abandoned after this long without a response to its pings.
 pub const DEAD: Duration = Duration::from_secs(if cfg!(debug_assertions) { 10 } else { 3 });
 /// How often a client pings.
 const PING: Duration = Duration::from_secs(1);
-/// When a request without an answer is given up: past the time in which every answer is due ([`limits`]).
+/// The request timeout; longer than the response time allowed by [`limits`].
 const GIVE_UP: Duration = Duration::from_secs(if cfg!(debug_assertions) { 17 } else { 8 });
-/// A cluster that grants no session for so long is lost.
+/// A client gives up if no node accepts a login for this long.
 const LOST: Duration = Duration::from_secs(60);
-/// Before something that failed is tried again.
+/// The delay before a retry.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// How long the promises leave: more for a debug build, which is slow on a busy machine.
+/// Time limits for the guarantees; longer for debug builds, which are slow on a busy machine.
 pub fn limits() -> Limits {
     let limits = Limits::default();
     if !cfg!(debug_assertions) {
@@ -54,14 +54,14 @@ pub fn limits() -> Limits {
     }
 }
 
-/// What the clients are about.
+/// The phase of the workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// Everybody works.
+    /// All clients are active.
     Running,
-    /// Nothing new is sent; what was sent is sent again until it is acknowledged.
+    /// No new messages; pending ones are retried until acknowledged.
     Draining,
-    /// Readers listen, nothing else goes on.
+    /// Only readers are active.
     Settling,
     Over,
 }
@@ -79,7 +79,7 @@ pub struct World {
 }
 
 impl World {
-    /// Makes the channels, in a cluster that serves.
+    /// Creates the channels on a running cluster.
     pub fn new(doors: Doors, plan: Plan) -> Arc<Self> {
         let world = Arc::new(Self {
             plan,
@@ -122,7 +122,7 @@ impl World {
         Clients { writers, others }
     }
 
-    /// Nanoseconds since the world began.
+    /// Nanoseconds since the workload started.
     pub fn now(&self) -> u64 {
         self.time(Instant::now())
     }
@@ -157,7 +157,7 @@ impl World {
         add(&mut self.history.lock().unwrap());
     }
 
-    /// A fault begins; its place.
+    /// Records the start of a fault and returns its index.
     pub fn fault(&self, kind: Kind, nodes: Vec<u16>, quorum: bool) -> usize {
         let start = self.now();
         let mut history = self.history.lock().unwrap();
@@ -166,7 +166,7 @@ impl World {
         history.faults.len() - 1
     }
 
-    /// The fault at this place is over.
+    /// Records the end of a fault.
     pub fn healed(&self, place: usize) {
         let now = self.now();
         let mut history = self.history.lock().unwrap();
@@ -182,7 +182,7 @@ impl World {
         history.attempts.iter().filter(|attempt| acked(&attempt.outcome)).count()
     }
 
-    /// All that was done and seen so far.
+    /// The history so far.
     pub fn history(&self) -> History {
         self.history.lock().unwrap().clone()
     }
@@ -191,7 +191,7 @@ impl World {
         self.doors.read().unwrap().clone()
     }
 
-    /// One name for a channel, whoever looks at it.
+    /// A channel's canonical name, the same for all of its users.
     fn name(uid: &str, channel: &Channel) -> String {
         if channel.kind != PERSON {
             return channel.id.clone();
@@ -223,19 +223,19 @@ impl World {
         self.record(|h| h.silences.push(Silence { what, node, from, to }));
     }
 
-    /// Ends everything at once, as it stands.
+    /// Stops all clients immediately.
     pub fn abandon(&self) {
         self.set_phase(Phase::Over);
     }
 
-    /// How the slots are spread now.
+    /// Records the current distribution of replicas and leaders.
     pub fn spread(&self, nodes: BTreeMap<u16, (u32, u32)>) {
         let at = self.now();
         println!("{:6.1} s: replicas and leaders {nodes:?}", at as f64 / 1e9);
         self.record(|h| h.spreads.push(Spread { at, nodes }));
     }
 
-    /// Lets everything finish and asks every node how it ended; the whole history.
+    /// Drains the workload, reads every node's final state and returns the complete history.
     pub fn settle(self: &Arc<Self>, clients: Clients) -> History {
         self.set_phase(Phase::Draining);
         for writer in clients.writers {
@@ -257,7 +257,7 @@ pub struct Clients {
     others: Vec<JoinHandle<()>>,
 }
 
-/// How one client finds its way: which node it is at, and which comes next.
+/// Chooses the node that a client uses, and the next one after a failure.
 struct Route<'a> {
     world: &'a World,
     dice: ChaCha8Rng,
@@ -274,7 +274,7 @@ impl<'a> Route<'a> {
         (self.dice.next_u64() % count as u64) as usize
     }
 
-    /// The node to go to: the same again, or another one after [`Route::leave`].
+    /// The current node, which changes after [`NodeSelector::switch_node`].
     fn door(&mut self) -> Door {
         let doors = self.world.doors();
         let place = match self.door {
@@ -285,15 +285,15 @@ impl<'a> Route<'a> {
         doors[place].clone()
     }
 
-    /// Goes elsewhere next time.
+    /// Selects another node.
     fn leave(&mut self) {
         let count = self.world.doors().len();
         let step = 1 + self.below(count.max(2) - 1);
         self.door = self.door.map(|place| (place + step) % count);
     }
 
-    /// A session at some node, as soon as one grants it; None when `phase` is over, or for so long
-    /// none did that the cluster must be lost.
+    /// Logs in to any node that accepts. Returns `None` once `phase` has ended or the retries time
+    /// out.
     fn session(&mut self, uid: &str, transport: Transport, phase: Phase) -> Option<(Client, Door)> {
         let mut login = Login::new(uid, transport);
         login.device_id = format!("{uid}-{transport:?}");
@@ -312,14 +312,14 @@ impl<'a> Route<'a> {
         None
     }
 
-    /// The API of some node, and which.
+    /// The current node's API and ID.
     fn api(&mut self) -> (Api, u16) {
         let door = self.door();
         (Api::new(door.http).within(GIVE_UP), door.node)
     }
 }
 
-/// Whether a connection still lives.
+/// Detects a dead connection.
 struct Pulse {
     heard: Instant,
     pinged: Instant,
@@ -330,7 +330,7 @@ impl Pulse {
         Self { heard: Instant::now(), pinged: Instant::now() }
     }
 
-    /// Pings when it is time; false when the connection is dead.
+    /// Sends a ping if one is due. Returns `false` if the connection is dead.
     fn beats(&mut self, client: &Client) -> bool {
         if self.pinged.elapsed() >= PING {
             self.pinged = Instant::now();

@@ -1,4 +1,4 @@
-//! Who chats with whom, drawn from dice.
+//! Generates the workload's users and channels from a seed.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub enum Way {
 pub struct WriterPlan {
     pub uid: String,
     pub way: Way,
-    /// Sent to in turn.
+    /// Used round-robin.
     pub channels: Vec<Channel>,
 }
 
@@ -27,19 +27,20 @@ pub struct ReaderPlan {
     pub channels: Vec<Channel>,
 }
 
-/// How much of it.
+/// The scale of the workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
     pub writers: usize,
     pub readers: usize,
     pub groups: usize,
     pub persons: usize,
-    /// Sends a second, all writers together.
+    /// Total sends per second.
     pub rate: f64,
 }
 
 impl Size {
-    /// 50 channels besides the large group; 100 sends a second of an optimised node, fewer of another.
+    /// 50 channels plus the large group, at 100 sends/s in release builds and fewer in debug
+    /// builds.
     pub fn usual() -> Self {
         let rate = crate::support::variable("JINDOU_FAULTS_RATE").map(|rate| rate as f64);
         let rate = rate.unwrap_or(if cfg!(debug_assertions) { 40.0 } else { 100.0 });
@@ -51,15 +52,15 @@ impl Size {
 pub struct Plan {
     pub writers: Vec<WriterPlan>,
     pub readers: Vec<ReaderPlan>,
-    /// Groups, with their members.
+    /// Group channels and their members.
     pub groups: Vec<(Channel, Vec<String>)>,
-    /// Writer and reader of each chat of two.
+    /// The writer and reader of each person channel.
     pub persons: Vec<(String, String)>,
-    /// Groups of which some readers leave and come back.
+    /// Group channels and the readers that leave and rejoin them.
     pub churn: Vec<(Channel, Vec<String>)>,
-    /// Come and go, and belong to nothing.
+    /// Users in no channel, which only connect and disconnect.
     pub visitors: Vec<String>,
-    /// Between two sends of one writer.
+    /// The interval between one writer's sends.
     pub pace: Duration,
 }
 
@@ -121,7 +122,7 @@ impl Plan {
     fn add_group(&mut self, n: usize, dice: &mut Dice) {
         let group = Channel::group(&format!("g{n}"));
         let mut members = Vec::new();
-        // Every writer gets its share, whatever the dice.
+        // Writers are assigned evenly, regardless of the seed.
         for step in 0..3 {
             let count = self.writers.len();
             let writer = &mut self.writers[(3 * n + step) % count];

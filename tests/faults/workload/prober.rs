@@ -1,4 +1,4 @@
-//! Records what a node says about its health, and whether it serves writes.
+//! Records a node's reported health, and whether it serves writes.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub(super) fn run(world: &World, door: &Door) {
             &at.to_string(),
             b"probe",
         );
-        // A node that is out of disk space is healthy, and says why it rejects the write.
+        // A node that is out of disk space is healthy, and rejects the write with 507.
         let is_served = api
             .try_post("/message/send", &message)
             .is_ok_and(|reply| matches!(reply.status, 200 | 507));

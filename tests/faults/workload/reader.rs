@@ -1,5 +1,5 @@
-//! A reader: listens on one connection after the other, and reads after each CONNACK what it may have
-//! missed, as an SDK does. A visitor only comes and goes.
+//! A reader receives pushes, reconnects on failure and syncs missed messages after each CONNACK,
+//! like an SDK. A visitor only connects and disconnects.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ pub(super) struct Reader<'a> {
     plan: &'a ReaderPlan,
     transport: Transport,
     route: Route<'a>,
-    /// What it has seen of each channel, above the part without a gap.
+    /// The seqs received in each channel.
     known: HashMap<String, Known>,
 }
 
@@ -86,7 +86,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads every channel from where it knows all of it, wherever that is answered.
+    /// Syncs every channel from its first gap, using any node that responds.
     fn catch_up(&mut self) {
         let plan = self.plan;
         for channel in &plan.channels {
@@ -119,7 +119,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Connects to some node, stays a while, leaves, and stays away.
+/// Alternates between being connected to some node and being offline.
 pub(super) fn visit(world: &World, at: usize, seed: u64) {
     let uid = &world.plan.visitors[at];
     let mut route = Route::new(world, at, seed);

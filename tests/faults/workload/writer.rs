@@ -1,4 +1,4 @@
-//! A writer: sends on a schedule, whatever the cluster does, and again what was not acknowledged.
+//! A writer sends on a fixed schedule (open loop) and retries unacknowledged messages.
 
 use std::collections::VecDeque;
 use std::thread;
@@ -12,14 +12,14 @@ use crate::support::api::Api;
 use crate::support::client::{Ack, Channel, Client, Event, RATE_LIMITED, SUCCESS};
 use jindou_history::{Attempt, Outcome, TRY_AGAIN};
 
-/// SENDs of one connection on their way at a time.
+/// The maximum number of in-flight SENDs per connection.
 const WINDOW: usize = 32;
-/// What could not be sent in time is sent later, but not what is older than this.
+/// Overdue messages are sent late, unless they are older than this.
 const BACKLOG: Duration = Duration::from_secs(20);
-/// How long a message is tried after nothing new is sent.
+/// How long retries continue once draining starts.
 const DRAIN_MAX: Duration = Duration::from_secs(40);
 
-/// A message that a writer wants to be taken.
+/// A message awaiting acknowledgement.
 #[derive(Clone)]
 struct Wish {
     channel: Channel,
@@ -29,7 +29,7 @@ struct Wish {
     wanted: u64,
 }
 
-/// A SEND without an answer.
+/// A SEND awaiting its SENDACK.
 struct Flying {
     client_seq: u32,
     wish: Wish,
@@ -44,7 +44,7 @@ pub(super) struct Writer<'a> {
     count: usize,
     /// When the next message is due.
     due: Instant,
-    /// To be sent again, from this moment on.
+    /// Messages to retry, each with its earliest retry time.
     again: VecDeque<(Instant, Wish)>,
     /// When draining began.
     draining: Option<Instant>,
@@ -53,7 +53,7 @@ pub(super) struct Writer<'a> {
 impl<'a> Writer<'a> {
     pub(super) fn new(world: &'a World, at: usize, seed: u64) -> Self {
         let mut route = Route::new(world, at, seed);
-        // Writers do not send in step.
+        // Stagger the writers.
         let first = world.plan.pace.mul_f64((route.below(1000) as f64) / 1000.0);
         let plan = &world.plan.writers[at];
         let due = Instant::now() + first;
@@ -164,7 +164,7 @@ impl<'a> Writer<'a> {
         self.again = lost;
     }
 
-    /// Until something is to be done.
+    /// The time until the next send or retry.
     fn wait(&self) -> Duration {
         let now = Instant::now();
         let again = self.again.front().map(|(from, _)| from.saturating_duration_since(now));
@@ -188,7 +188,7 @@ impl<'a> Writer<'a> {
         self.record(one.attempt);
     }
 
-    /// Sends over HTTP, a request on its own for each message, and again until it is answered.
+    /// Sends each message in its own HTTP request, with retries.
     fn run_http(&mut self) {
         let (world, plan) = (self.world, self.plan);
         thread::scope(|scope| {
@@ -206,7 +206,7 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Posts a message until that is answered with success.
+/// Posts a message until it succeeds.
 fn insist(world: &World, plan: &WriterPlan, mut route: Route<'_>, wish: &Wish) {
     let mut draining = None;
     loop {

@@ -15,7 +15,7 @@ use crate::support::{Dice, eventually, http};
 const MIB: u64 = 1 << 20;
 const RESERVE: u64 = 64 * MIB;
 
-/// The volumes come first, so that they are unmounted before the nodes remove their folders.
+/// The volumes come first, so that they are unmounted before the nodes remove their directories.
 struct Cluster {
     volumes: Vec<Volume>,
     nodes: Nodes,

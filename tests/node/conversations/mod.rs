@@ -1,7 +1,7 @@
-//! G10: conversations of the built node beside the model that shards are compared with, after every
-//! operation, over kill -9 of nodes.
+//! G10: compares the node's conversations with the reference model of the shard tests after every
+//! operation, across SIGKILLs.
 //!
-//! `JINDOU_CASES` sets how many cases are played. A case that fails is made smaller before it is shown.
+//! `JINDOU_CASES` sets the number of cases. A failing case is shrunk before it is reported.
 
 #[path = "../../../core/tests/model/mod.rs"]
 mod model;
@@ -16,14 +16,14 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use crate::support::nodes::Nodes;
 use crate::support::{Dice, seed, variable};
 
-/// How many smaller cases are tried after a failure, and for how long, in ms.
+/// Shrinking limits: iterations and time in ms.
 const SHRINK_MAX: (u32, u32) = (300, 180_000);
 
 fn follow_the_model(test: &str, node_count: usize, case_count: u64) {
     let nodes = Arc::new(Nodes::start(node_count, &[]));
     let long = variable("JINDOU_CASES");
     let case_count = long.unwrap_or(case_count);
-    // A long run plays others than every run does.
+    // A long run uses fresh seeds instead of the default ones.
     let is_any = long.is_some() && variable("JINDOU_SEED").is_none();
     let first = if is_any { Dice::of_clock().seed() } else { seed() };
     for seed in (first..).take(case_count as usize) {
@@ -41,7 +41,7 @@ fn follow_the_model(test: &str, node_count: usize, case_count: u64) {
         let played = TestRunner::new_with_rng(config, rng).run(
             &operation::operations(node_count),
             |operations| {
-                // What an attempt leaves behind is not seen by the next.
+                // Unique names isolate each attempt from earlier ones.
                 let name = format!("{seed}-{}", attempt.replace(attempt.get() + 1));
                 play::play(&nodes, &name, Dice::seeded(seed), &operations);
                 Ok(())

@@ -1,4 +1,4 @@
-//! What users and back ends do, at random.
+//! Generates random client and backend operations.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ pub const USERS: [&str; 4] = ["ann", "bob", "eve", "kim"];
 /// Groups of a case.
 pub const GROUPS: usize = 2;
 
-/// Where a message goes.
+/// A message destination.
 #[derive(Clone, Copy, Debug)]
 pub enum To {
     /// A user, maybe the sender.
@@ -18,19 +18,19 @@ pub enum To {
     Group(usize),
 }
 
-/// What is asked of a sync.
+/// The parameters of a conversation sync.
 #[derive(Clone, Debug)]
 pub struct Sync {
     pub message_count: usize,
     pub mode: Mode,
-    /// The client says what it has.
+    /// The client sends its last known seqs.
     pub is_incremental: bool,
     pub excluded: Vec<u8>,
-    /// The list is asked for in pages of this size.
+    /// Fetch the list in pages of this size.
     pub page_size: Option<usize>,
 }
 
-/// How a client says that it wants unread conversations only.
+/// How the client requests only unread conversations, if at all.
 #[derive(Clone, Copy, Debug)]
 pub enum Mode {
     All,
@@ -38,30 +38,30 @@ pub enum Mode {
     OnlyUnread,
 }
 
-/// How a group changes.
+/// A change to a group's members or denylist.
 #[derive(Clone, Copy, Debug)]
 pub enum Change {
     Add,
     Remove,
     /// The user becomes the only member.
     Reset,
-    /// Nobody is a member any more.
+    /// Removes all members.
     Empty,
     Deny,
     Pardon,
 }
 
-/// One thing that happens.
+/// One step of a test case.
 #[derive(Clone, Debug)]
 pub enum Operation {
-    /// A user writes, by its client or by the back end.
+    /// Sends a message through a client or the API.
     Send {
         from: usize,
         to: To,
         by_client: bool,
         flags: Flags,
     },
-    /// A user has read everything, or everything but so many messages.
+    /// Marks a conversation as read, optionally leaving `unread` messages.
     Read {
         user: usize,
         of: To,
@@ -71,7 +71,7 @@ pub enum Operation {
         user: usize,
         of: To,
     },
-    /// The same two for a client that had not seen the last messages yet.
+    /// A read or delete by a client that has not seen the latest messages.
     Late {
         user: usize,
         of: To,
@@ -87,7 +87,7 @@ pub enum Operation {
         user: usize,
         sync: Sync,
     },
-    /// SIGKILL of a node after a moment; some time later it serves again.
+    /// Kills a node after a delay and restarts it after `downtime`.
     Kill {
         node: usize,
         after: Duration,
@@ -103,7 +103,7 @@ fn to() -> impl Strategy<Value = To> {
     prop_oneof![user().prop_map(To::Person), (0..GROUPS).prop_map(To::Group)]
 }
 
-/// Most messages have none but the red dot.
+/// Most messages have only `red_dot` set.
 fn flags() -> impl Strategy<Value = Flags> {
     let odd = |bits| Just(Flags::from_bits(bits));
     prop_oneof![6 => odd(0b010), 1 => odd(0), 1 => odd(0b011), 1 => odd(0b110), 1 => odd(0b111)]
@@ -135,9 +135,9 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-/// Some ten operations of users for one kill among so many nodes.
+/// A weighted random operation. Kills are rare.
 fn operation(node_count: usize) -> impl Strategy<Value = Operation> {
-    // Alone, every moment away is one in which nothing happens. Others take over after 600 ms.
+    // A single node makes no progress while it is down. A cluster fails over after 600 ms.
     let away_ms_max: u64 = if node_count == 1 { 1 } else { 1_500 };
     prop_oneof![
         20 => (user(), to(), any::<bool>(), flags())
@@ -157,7 +157,7 @@ fn operation(node_count: usize) -> impl Strategy<Value = Operation> {
     ]
 }
 
-/// What happens to so many nodes.
+/// A random sequence of operations.
 pub fn operations(node_count: usize) -> impl Strategy<Value = Vec<Operation>> {
     prop::collection::vec(operation(node_count), 1..60)
 }

@@ -1,8 +1,8 @@
-//! Carries operations out on nodes and on the model, and compares what both show after each.
+//! Applies operations to the nodes and the model, comparing them after each one.
 //!
-//! What was not answered may have been done or not: it is asked again, of any node, until it is answered.
-//! Every operation may be repeated: a message by its client number (G4), all others because what they
-//! make of a conversation is the same the second time.
+//! A request without a response may have taken effect, and is retried on any node until it
+//! succeeds. All operations are idempotent: sends through their `client_msg_no` (G4), the others
+//! inherently.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -22,9 +22,9 @@ use crate::support::nodes::Nodes;
 use crate::support::{Dice, PATIENCE};
 use jindou_history::TRY_AGAIN;
 
-/// How long one request may take before another node is asked.
+/// Timeout before retrying on another node.
 const GIVE_UP: Duration = Duration::from_secs(10);
-/// What every user is shown after each operation.
+/// The sync compared for every user after each operation.
 const WHOLE: Sync = Sync {
     message_count: 3,
     mode: Mode::All,
@@ -33,7 +33,7 @@ const WHOLE: Sync = Sync {
     page_size: None,
 };
 
-/// Plays one case with users and groups of its own.
+/// Runs one case with its own users and groups.
 pub fn play(nodes: &Arc<Nodes>, name: &str, dice: Dice, operations: &[Operation]) {
     let mut play = Play {
         nodes: Arc::clone(nodes),
@@ -57,7 +57,7 @@ pub fn play(nodes: &Arc<Nodes>, name: &str, dice: Dice, operations: &[Operation]
 struct User {
     uid: String,
     client: Option<Client>,
-    /// The last seqs that its incremental syncs have brought.
+    /// The last seqs returned by incremental syncs.
     known: BTreeMap<ChannelId, u64>,
 }
 
@@ -65,13 +65,13 @@ struct Play {
     nodes: Arc<Nodes>,
     users: [User; USERS.len()],
     groups: Vec<String>,
-    /// Decides which node is asked.
+    /// Selects the node for each request.
     dice: Dice,
     model: Model,
-    /// The last kill, until the node serves again.
+    /// The kill and restart in progress.
     outage: Option<JoinHandle<()>>,
-    /// Whether anything may go unanswered: after a kill, and whenever several nodes lead, for one that is
-    /// slow loses its slots to others.
+    /// Whether requests may fail: after a kill, and always in a cluster, where a slow node can lose
+    /// leadership.
     may_refuse: bool,
 }
 
@@ -102,7 +102,7 @@ impl Play {
         }
     }
 
-    /// A channel as a user names it, and as it is stored.
+    /// The client-visible and the stored ID of a channel.
     fn channel(&self, user: usize, to: To) -> (Channel, ChannelId) {
         match to {
             To::Group(group) => {
@@ -141,7 +141,7 @@ impl Play {
                     Some(unread) => {
                         body["unread"] = json!(unread);
                         self.ask("/conversations/setUnread", &body);
-                        // More than there are leave one.
+                        // A count above the number of messages leaves one unread.
                         last.checked_sub(unread).unwrap_or(last.saturating_sub(1))
                     }
                 };
@@ -228,7 +228,7 @@ impl Play {
         }
     }
 
-    /// What a back end sends is stored whoever it is from; a command goes to a history of its own.
+    /// API sends are stored regardless of the sender. Command messages have a separate history.
     fn send_by_back_end(
         &mut self,
         from: usize,
@@ -249,7 +249,7 @@ impl Play {
         }
     }
 
-    /// What a client sends is refused when it may not write there.
+    /// Client sends are rejected if the user lacks permission.
     fn send_by_client(
         &mut self,
         from: usize,
@@ -287,7 +287,7 @@ impl Play {
         assert_eq!(u64::from(answer.seq), seq, "{uid} to {stored:?}: {answer:?}");
     }
 
-    /// A session at some node; each user has a transport of its own.
+    /// Logs in to a random node. Each user has a different transport.
     fn log_in(&mut self, user: usize) -> Result<Client, String> {
         let doors = self.nodes.doors();
         let door = &doors[self.dice.between(0, doors.len() as u64) as usize];
@@ -296,7 +296,8 @@ impl Play {
         Client::login_at(&door.tcp, &door.ws, &login).map_err(|e| format!("{e:?}"))
     }
 
-    /// Tries until it is answered; a node alone that was not killed answers the first time.
+    /// Retries until success. A single node that was never killed must succeed on the first
+    /// attempt.
     fn insist<T>(
         &mut self,
         what: &str,
@@ -312,7 +313,7 @@ impl Play {
         }
     }
 
-    /// Asks some node, and then others, until it is answered.
+    /// Sends a request to random nodes until it succeeds.
     fn ask(&mut self, path: &str, body: &Value) -> Value {
         self.insist(path, |play| {
             let doors = play.nodes.doors();
@@ -322,7 +323,7 @@ impl Play {
         })
     }
 
-    /// What a sync shows, which must be what the model shows.
+    /// Runs a sync, asserts that it matches the model, and returns the result.
     fn compare(&mut self, user: usize, sync: &Sync, when: &str) -> Vec<Item> {
         let User { uid, known, .. } = &self.users[user];
         let uid = uid.clone();
@@ -358,7 +359,7 @@ impl Play {
         }
         let times: Vec<_> = items.iter().map(|one| one["timestamp"].as_i64()).collect();
         assert!(times.is_sorted_by(|a, b| a >= b), "{uid} {when}: {times:?}");
-        // Of messages of one second it may not be known which was first.
+        // The order of messages within one second may be undefined.
         let mut shown: Vec<_> = items.iter().map(|one| item(&uid, one)).collect();
         shown.sort_by(|a, b| a.channel.cmp(&b.channel));
         let query = Query {
@@ -372,7 +373,7 @@ impl Play {
     }
 }
 
-/// How a user names a stored channel.
+/// The channel ID as seen by `uid`.
 fn shown_to<'a>(uid: &str, channel: &'a ChannelId) -> &'a str {
     match channel.id.split_once('@') {
         Some((one, other)) => {
@@ -386,7 +387,7 @@ fn shown_to<'a>(uid: &str, channel: &'a ChannelId) -> &'a str {
     }
 }
 
-/// A conversation of an answer, whose parts must agree with each other.
+/// Parses a conversation from a response and checks that its fields are consistent.
 fn item(uid: &str, one: &Value) -> Item {
     let number = |value: &Value| value.as_u64().unwrap();
     let text = |value: &Value| value.as_str().unwrap().to_owned();

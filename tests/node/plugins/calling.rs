@@ -1,4 +1,4 @@
-//! What plugins ask the server for, on one node and on three.
+//! Requests from plugins to the server, on one node and on three.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ use crate::support::node::Node;
 use crate::support::nodes::Nodes;
 use crate::support::{PATIENCE, eventually, http};
 
-/// Binds a user to the plugin, which takes a right.
+/// Binds a user to the plugin, which requires a permission.
 fn bind(node: &Node, uid: &str) {
     let login = br#"{"username":"op","password":"secret"}"#;
     let login = http::request(&node.manager(), "POST", "/manager/login", login).unwrap().json();
@@ -53,12 +53,12 @@ fn a_plugin_answers_for_a_user_who_is_bound_to_it() {
         assert_eq!(String::from_utf8(answer.1).unwrap(), format!("to robot: {words}"));
     };
     answer_to("are you there?");
-    // What comes while it is away it hears when it is back.
+    // Messages sent while the plugin is down are delivered after it restarts.
     kill_plugin(&node);
     answer_to("and now?");
 }
 
-/// Has the plugin ask the server.
+/// Makes the plugin send a request to the server.
 fn ask(node: &Node, path: &str, question: &impl Message) -> http::Reply {
     let target = format!("/plugins/{NO}/ask{path}");
     http::request(&node.api_address(), "POST", &target, &question.encode_to_vec()).unwrap()
@@ -164,7 +164,7 @@ fn a_plugin_writes_a_message_word_by_word() {
     assert_eq!(base64::prelude::BASE64_STANDARD.decode(data).unwrap(), b"it grows");
     assert_eq!(message["end"], 1, "{message}");
     assert_ne!(of(&left)["end"], 1, "nobody has ended it");
-    // Nobody else will.
+    // The node must close streams that a dead plugin left open.
     kill_plugin(&node);
     eventually("the end of a stream that was left", || {
         let page = node.api().post("/channel/messagesync", &sync);
@@ -173,7 +173,7 @@ fn a_plugin_writes_a_message_word_by_word() {
     });
 }
 
-/// Has the plugin of a node answer through that of another one.
+/// Forwards a request from one node's plugin to another node's.
 fn forward(from: &Node, to: u64, path: &str) -> HttpResponse {
     let request =
         HttpRequest { method: "GET".to_owned(), path: path.to_owned(), ..HttpRequest::default() };
@@ -185,7 +185,7 @@ fn forward(from: &Node, to: u64, path: &str) -> HttpResponse {
 #[test]
 fn plugins_on_three_nodes_hear_of_all_and_ask_each_other() {
     let home = tempfile::tempdir().unwrap();
-    // One of them has the usual socket, the others have their own.
+    // One node gets the default socket path; the others use their own.
     let nodes = Nodes::start(3, &[("HOME", home.path().to_str().unwrap())]);
     for node in nodes.iter() {
         install(&node);
@@ -242,7 +242,7 @@ fn plugins_on_three_nodes_hear_of_all_and_ask_each_other() {
         answer(&nodes.node(2), "/channel/messages", &MessagesReq { channels });
     let count = usize::try_from(round).unwrap();
     assert!(found.channels.iter().all(|it| it.messages.len() == count), "{found:?}");
-    // Others lead what this one has led, and their plugins hear of it.
+    // After failover, the new leaders' plugins receive the messages.
     nodes.node_to_change(2).kill();
     eventually("a cluster of two", || {
         let asked = |group: &Channel| Api::message("ann", group, "last", b"hi");

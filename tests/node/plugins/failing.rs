@@ -1,4 +1,4 @@
-//! A plugin that dies, lies, is late or asks too much harms nobody.
+//! Plugins that crash, send garbage, stall or flood the server do not disrupt the node.
 
 use std::fs;
 use std::io::Write as _;
@@ -22,7 +22,7 @@ use crate::support::client::{Client, SUCCESS, Transport};
 use crate::support::node::Node;
 use crate::support::{Dice, alone, eventually, variable};
 
-/// SENDACK: not now.
+/// The SENDACK reason for a temporary failure.
 const BUSY: u8 = 15;
 
 #[test]
@@ -42,7 +42,7 @@ fn a_plugin_judges_what_clients_send_and_harms_nobody_when_it_fails() {
     }
     assert_eq!(reason("silence"), BUSY);
     assert_eq!(reason("die"), BUSY);
-    // Nobody asks one that is not there, and it comes back by itself.
+    // A dead plugin is bypassed until it restarts automatically.
     assert_eq!(reason("meanwhile"), SUCCESS);
     let plugin =
         wait_for(&node, "the plugin again", |plugin| is_there(plugin) && plugin["restarts"] == 1);
@@ -50,7 +50,7 @@ fn a_plugin_judges_what_clients_send_and_harms_nobody_when_it_fails() {
     eventually("a verdict", || (reason("no") == 77).then_some(()));
 }
 
-/// A back end that gives no verdict, and may be done without, does not speak for the plugins behind it.
+/// A backend hook that fails open must not bypass the plugins after it.
 #[test]
 fn a_plugin_judges_what_the_back_end_has_not_judged() {
     let nobody = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -83,14 +83,14 @@ fn garbage_on_the_socket_harms_nobody() {
         vec![b"GET / HTTP/1.1\r\n\r\n".to_vec(), b"WUKONG\x03\xff\xff\xff\xff".to_vec(), hello];
     attempts.push(ask("/plugin/start", dice.bytes(100)));
     for path in ["/message/send", "/channel/messages", "/plugin/httpForward", "/stream/write"] {
-        // It is known by then.
+        // Register first, so that the invalid request is processed.
         let start = ask("/plugin/start", info.encode_to_vec());
         attempts.push([start, ask(path, dice.bytes(1_000))].concat());
     }
     attempts.extend((0..20).map(|_| [b"WUKONG", &*dice.bytes(200)].concat()));
     for bytes in attempts {
         let mut stranger = UnixStream::connect(&socket).unwrap();
-        // It may be closed already.
+        // The node may already have closed the connection.
         let _ = stranger.write_all(&bytes);
     }
     wait_for(&node, "the plugin", |plugin| is_there(plugin) && plugin["restarts"] == 0);
@@ -107,7 +107,7 @@ fn a_plugin_hears_of_every_stored_message_whoever_dies_meanwhile() {
         node.api().send("ann", &group, words, words.as_bytes());
         sent.push(format!("g {} ann {words}", sent.len() + 1));
     };
-    // It dies of one, and is killed while others come.
+    // The plugin crashes on one message and is later killed during a batch.
     for words in ["hello", "crash", "meanwhile"] {
         send(&node, words);
     }
@@ -119,7 +119,7 @@ fn a_plugin_hears_of_every_stored_message_whoever_dies_meanwhile() {
             kill_plugin(&node);
         }
     }
-    // It has these, and says nothing: they are not taken.
+    // The plugin receives this message but does not acknowledge it.
     send(&node, "hold");
     eventually("the plugin to hold it", || sandbox(&node).join("hold").exists().then_some(()));
     node.kill();
@@ -162,7 +162,7 @@ fn a_plugin_that_takes_long_or_asks_too_much_harms_nobody() {
     assert_eq!(said["refused"], refused, "{said}");
     let wanted = if refused > 0 { niceness.max(10) } else { niceness };
     assert_eq!(niceness_of_plugin(&node), wanted, "who asks too much stands back");
-    // Ten seconds for an answer.
+    // The plugin takes ten seconds to respond.
     chat("slow");
     for n in 0..200 {
         chat(&n.to_string());
@@ -173,7 +173,7 @@ fn a_plugin_that_takes_long_or_asks_too_much_harms_nobody() {
     assert_eq!(heard.matches(" slow\n").count(), 1, "it was told again");
 }
 
-/// In a release build it tells what people feel of such a plugin (`JINDOU_SECONDS`).
+/// A release build gives meaningful latencies (`JINDOU_SECONDS`).
 #[test]
 fn people_chat_on_beside_a_plugin_that_fails() {
     let _alone = alone();
@@ -184,7 +184,7 @@ fn people_chat_on_beside_a_plugin_that_fails() {
         |name: &str, number| Client::connect(&node, &format!("{name}{number}"), Transport::Tcp);
     let mut pairs: Vec<_> =
         (0..8).map(|number| Pair::new(person("ann", number), person("bob", number))).collect();
-    // The first messages make the channels.
+    // The first messages create the channels.
     chat(&mut pairs, PACE * 4);
     let mut told = vec![("works", chat(&mut pairs, time))];
     let count = AtomicU32::new(0);

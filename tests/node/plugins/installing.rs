@@ -1,4 +1,4 @@
-//! Files come and go, and a plugin is set and called.
+//! Plugin installation, configuration, replacement and removal.
 
 use std::fs;
 
@@ -77,7 +77,7 @@ fn a_file_that_follows_another_begins_anew_and_hears_of_all_messages() {
     };
     eventually("the other file to be turned away", || says_it_stays("next.wkp").then_some(()));
     fs::remove_file(first).unwrap();
-    // A slow machine may not see the moment between the two.
+    // A slow machine may miss the interval between the two plugins.
     wait_for(&node, "the first to be gone", |plugin| {
         !is_there(plugin) || plugin["name"] == "next.wkp"
     });

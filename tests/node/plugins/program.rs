@@ -1,4 +1,4 @@
-//! The plugin of these tests: it does as it is told by what it hears.
+//! The test plugin. Message payloads control its behaviour.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -20,25 +20,24 @@ use serde_json::{Value, json};
 
 use super::NO;
 
-/// `kind` of a message for a user who is bound to it.
+/// The frame kind of a message to a bound user.
 const RECEIVE: u32 = 3;
 
-/// Requests of a plugin that does not wait for answers.
+/// The number of pipelined requests in a flood.
 const FLOOD: u64 = 4_000;
 
-/// What one says that stays though it was turned away.
+/// Logged when the plugin keeps retrying after its registration is rejected.
 pub(super) const STAYS: &str = "it stays";
 
 struct Plugin {
     socket: UnixStream,
-    /// Requests of its own so far.
     asked: u64,
     config: Value,
     sandbox: PathBuf,
     node: u64,
 }
 
-/// Runs until the server goes or has it stop.
+/// Runs until the server disconnects or stops the plugin.
 pub(super) fn run(socket: &str, methods: &str) {
     println!("it runs");
     let socket = UnixStream::connect(socket).unwrap();
@@ -69,7 +68,7 @@ pub(super) fn run(socket: &str, methods: &str) {
         if std::env::var_os("JINDOU_TEST_STAYS").is_none() {
             exit(5);
         }
-        // As with the SDK of v2.2.5: it has begun with nothing, and goes on asking.
+        // Like v2.2.5's SDK, keep running unconfigured and retry.
         println!("{STAYS}");
         thread::sleep(Duration::from_millis(100));
     };
@@ -95,7 +94,7 @@ impl Plugin {
         Frame::read(&mut self.socket).unwrap_or_else(|_| exit(0))
     }
 
-    /// Asks the server, and does meanwhile what comes.
+    /// Sends a request and handles other frames until the response arrives.
     fn ask(&mut self, path: &str, body: Bytes) -> Result<Bytes, String> {
         self.asked += 1;
         let own = self.asked;
@@ -141,7 +140,7 @@ impl Plugin {
         }
     }
 
-    /// What it answers; `None`: nothing.
+    /// Returns the response body, or `None` to send no response.
     fn answer(&mut self, path: &str, body: Bytes) -> Option<Bytes> {
         match path {
             "/plugin/config_update" => {
@@ -158,8 +157,8 @@ impl Plugin {
         }
     }
 
-    /// Writes down what it hears. The first time it dies of `crash`, and never answers to `hold`; `slow` takes long, and
-    /// of `flood` it asks too much.
+    /// Records received messages. The first `crash` exits, the first `hold` gets no response,
+    /// `slow` sleeps, and `flood` floods the server.
     fn note(&mut self, batch: &MessageBatch) -> Option<Bytes> {
         if batch.messages.iter().any(|message| message.payload == "slow") {
             thread::sleep(Duration::from_secs(10));
@@ -188,7 +187,7 @@ impl Plugin {
         Some(Bytes::new())
     }
 
-    /// Asks very much at once; how much is done and refused.
+    /// Pipelines many requests and counts the completed and rejected ones.
     fn flood(&mut self) -> Value {
         let first = self.asked + 1;
         self.asked += FLOOD;
@@ -212,7 +211,7 @@ impl Plugin {
         json!({"done": done, "refused": refused})
     }
 
-    /// Below `/ask` it asks the server and gives its answer; else it says what it was asked.
+    /// Proxies paths below `/ask` to the server and echoes all other requests.
     fn route(&mut self, request: HttpRequest) -> HttpResponse {
         let headers = HashMap::from([("X-From".to_owned(), "plugin".to_owned())]);
         if let Some(path) = request.path.strip_prefix("/ask") {

@@ -1,10 +1,9 @@
-//! Libraries that are preloaded into a node and change what its disk does: `hold.c` keeps every
-//! fsync waiting, `lossy.c` loses at the kill what was not fsynced, `faulty.c` reports errors. With
-//! `clock.c` its clock begins in 1970.
+//! `LD_PRELOAD` libraries for fault injection: `hold.c` blocks every fsync, `lossy.c` discards
+//! unsynced data on a kill, `faulty.c` injects I/O errors, and `clock.c` starts the clock in 1970.
 
 pub use crate::support::shim::{library, set_fault};
 
-/// The lossy disk is itself tried, with a program of a few lines.
+/// Tests the lossy disk itself with short Python scripts.
 mod tests {
     use std::fs;
     use std::process::Command;
@@ -12,8 +11,8 @@ mod tests {
     use super::library;
     use crate::support::copy;
 
-    /// What the shadow holds after `program` (Python, in the root) ended without more fsyncs:
-    /// names and contents.
+    /// Runs a Python script in the root directory and returns the names and contents of the files
+    /// that would survive a power failure.
     fn left_of(before: &[(&str, &str)], program: &str) -> Vec<(String, String)> {
         let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let (root, shadow) = (folder.path().join("root"), folder.path().join("shadow"));

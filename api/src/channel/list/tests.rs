@@ -54,7 +54,7 @@ fn members_come_and_go() {
         r#"{"channel_id":"g","reset":1,"subscribers":["a","","b"]}"#,
         r#"WriteChannel { channel: ChannelId { id: "g", kind: 2 }, info: None, reset: true, members: ["a", "b"] }"#,
     );
-    // 0 is not taken for 2 here.
+    // Channel type 0 does not default to 2 here.
     check(
         "/channel/subscriber_remove",
         r#"{"channel_id":"g","temp_subscriber":1,"subscribers":["a",""]}"#,

@@ -1,7 +1,7 @@
 use super::*;
 use crate::testing::{Fixture, err, fine};
 
-/// What the shard was asked for: flags, whether others go, and how many users there were.
+/// For each write: whether it sets flags, whether it resets the list, and its number of users.
 fn asked(fixture: &Fixture) -> Vec<(bool, bool, usize)> {
     let asked = fixture.asked();
     let row = |(_, text): &(Target, String)| {

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::testing::{Fixture, err, read_log};
 
-/// A channel with this many messages, whatever its id.
+/// Every channel has `log_last` messages.
 fn with_log(log_last: u64) -> Fixture {
     Fixture::answers(move |_, request| match request {
         Request::Messages { channel, first, last, count_max, from_start } => {
@@ -125,7 +125,7 @@ fn bodies_are_refused_with_the_recorded_texts() {
 
 #[test]
 fn a_page_cut_by_the_store_says_that_there_is_more() {
-    // The store gives the end of the range only.
+    // Storage returns only the end of the range.
     let down = Fixture::answers(|_, request| match request {
         Request::Messages { channel, first, last, .. } => {
             Reply::Messages(read_log(channel, 9, (*first, *last), 2, false))
@@ -135,7 +135,7 @@ fn a_page_cut_by_the_store_says_that_there_is_more() {
     assert_eq!(seqs(&down, r#""limit":5}"#), (vec![8, 9], 1));
     assert_eq!(seqs(&down, r#""limit":5,"start_message_seq":7}"#), (vec![6, 7], 1));
 
-    // Upwards a large reply makes the API look whether something follows.
+    // When paging up, a large reply makes the API probe for a following message.
     let up = Fixture::answers(|_, request| match request {
         Request::Messages { channel, first, last, count_max, .. } => {
             let mut found = read_log(channel, 9, (*first, *last), 2.min(*count_max), true);
@@ -178,7 +178,7 @@ fn the_last_seq_and_the_last_message_are_told() {
     assert_eq!(none, (200, r#"{"status":404}"#.to_owned()));
 }
 
-/// The table of docs/http-api.md#history, by looking at every seq.
+/// A brute-force model of the table in docs/http-api.md#history.
 fn model(log_last: u64, start: u64, end: u64, limit: usize, is_up: bool) -> Vec<u64> {
     let log: Vec<u64> = (1..=log_last).collect();
     let newest_first = |seqs: Vec<u64>| {

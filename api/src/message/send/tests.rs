@@ -3,7 +3,7 @@
 use super::*;
 use crate::testing::{Fixture, err, fine, read_log};
 
-/// A node that takes every message.
+/// A node that accepts every message.
 fn sending() -> Fixture {
     Fixture::answers(|_, request| match request {
         Request::Send(_) => Reply::Sent { message_id: 77, seq: 5, code: Code::Success },
@@ -138,7 +138,7 @@ fn what_is_left_out_is_filled_in() {
 fn other_words_under_the_number_of_a_stream_are_refused() {
     let fixture = Fixture::answers(|_, request| match request {
         Request::ClaimStream(_) => Reply::StreamClaim(Box::default()),
-        // The place of the first one.
+        // The ID and seq of the original message.
         Request::Send(_) => Reply::Sent { message_id: 77, seq: 3, code: Code::Success },
         Request::Messages { channel, first, last, count_max, from_start } => {
             Reply::Messages(read_log(channel, 3, (*first, *last), *count_max, *from_start))

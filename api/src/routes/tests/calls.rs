@@ -1,4 +1,4 @@
-//! Every route answers the example that its description has.
+//! Every route handles its documented example.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -24,7 +24,7 @@ use crate::{
     testing::{Fixture, message, read_log, seen},
 };
 
-/// What is refused whatever is asked, and how.
+/// Routes that always fail with this fixture, and their errors.
 const REFUSED: &[(&str, &str)] = &[
     ("/plugins/{plugin}/", "plugin not found"),
     ("/plugins/{plugin}/{*path}", "plugin not found"),
@@ -36,7 +36,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("/cluster/channels/{id}/{type}/migrate", "slot"),
 ];
 
-/// An empty page of what is searched.
+/// An empty page of the scanned row type.
 fn scanned(scan: &Scan) -> Reply {
     let rows = match &scan.what {
         ScanOf::List { .. } => ScanRows::List(Vec::new()),
@@ -49,7 +49,7 @@ fn scanned(scan: &Scan) -> Reply {
     Reply::Scanned(Box::new(ScanPage { rows, next: None }))
 }
 
-/// What a shard with one message in each channel says.
+/// Mocks a shard with one message in each channel.
 fn reply(request: &Request) -> Reply {
     match request {
         Request::Send(_) => Reply::Sent { message_id: 1, seq: 1, code: Code::Success },
@@ -75,7 +75,7 @@ fn reply(request: &Request) -> Reply {
         Request::Busiest => Reply::Busiest(Vec::new()),
         Request::Connections => Reply::Connections(Vec::new()),
         Request::Vars => Reply::Vars(Box::default()),
-        // All have logged out, whatever else is asked for is not there.
+        // All logins are revoked, and one tester is registered.
         Request::ReadClusterKeys { prefix } => {
             let ended = (format!("{prefix}all"), format!("all {}", i64::MAX).into());
             let tester = ("tester/t1".to_owned(), r#"{"addr":"http://10.0.0.9:9466"}"#.into());
@@ -179,7 +179,8 @@ fn the_plan_of_any_act_changes_nothing() {
     }
 }
 
-/// Readers of either language see what was done in words: what has a name there has Chinese, or it would not compile.
+/// The web UI does not compile without a Chinese translation for each label, so this covers both
+/// languages.
 #[test]
 fn the_audit_page_has_words_for_every_act() {
     let page = include_str!("../../../web/src/manager/ui/audit.tsx");

@@ -1,4 +1,4 @@
-//! The OpenAPI document and the page are sound.
+//! Validates the OpenAPI document and the HTML reference.
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ fn document() -> Value {
     serde_json::from_str(&body).unwrap()
 }
 
-/// Calls `look` with every object within a value.
+/// Calls `visit` on every nested object.
 fn each_object(value: &Value, look: &mut impl FnMut(&serde_json::Map<String, Value>)) {
     match value {
         Value::Object(members) => {

@@ -1,4 +1,4 @@
-//! Paths lead to the rows that say so.
+//! Route matching tests.
 #![expect(clippy::panic, reason = "tests")]
 
 use http::Method;

@@ -1,4 +1,4 @@
-//! The table, and what is made of it.
+//! Tests of the route table and its derived outputs.
 
 mod calls;
 mod document;

@@ -1,4 +1,4 @@
-//! Verifies and times what online members receive, at one bit per delivery.
+//! Verifies and times deliveries to online members, using one bit per delivery.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,13 +10,13 @@ use crate::latency::Latency;
 use crate::ledger::Bits;
 use crate::scale::tag::Tag;
 
-/// What the members of one worker observed.
+/// The observations of one worker's members.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Findings {
     pub(super) counts: Counts,
     /// From the due time to each first delivery.
     pub(super) delay: Latency,
-    /// From a disconnect to the next log-in.
+    /// From a disconnect to the next login.
     pub(super) reconnect: Latency,
     /// When each message reached its last member, by index.
     pub(super) last_delivery: BTreeMap<usize, u64>,

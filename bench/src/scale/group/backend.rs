@@ -76,7 +76,8 @@ pub(super) fn churn(plan: Plan<'_>, clock: Instant, span: &Range<u64>) -> anyhow
     })
 }
 
-/// Sends the schedule with one request in flight per sender. What is left at the end of `span` is not offered.
+/// Sends the schedule with one request in flight per sender. Messages still unsent at the end of
+/// `span` count as not offered.
 pub(super) fn send(plan: Plan<'_>, clock: Instant, span: &Range<u64>) -> anyhow::Result<Log> {
     let nodes: Vec<String> =
         plan.args.common.all_http().map(authority_of).collect::<Result<_, _>>()?;

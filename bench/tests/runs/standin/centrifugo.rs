@@ -1,4 +1,4 @@
-//! As much of a Centrifugo server as fan-out needs, in the words of version 6.9.1.
+//! A minimal mock of Centrifugo 6.9.1 for fan-out tests.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 
 use super::hub::{self, Flaw, Hub};
 
-/// Nothing: the client is still there.
+/// A client command. An empty object is a pong.
 #[derive(Deserialize)]
 struct Command {
     id: Option<u64>,
@@ -25,11 +25,11 @@ struct Command {
 #[derive(Deserialize)]
 struct Publish {
     channel: String,
-    /// Goes on as it came.
+    /// Forwarded unchanged.
     data: Box<RawValue>,
 }
 
-/// Begins to serve, and says on which port.
+/// Starts the server and returns its port.
 pub fn start(flaw: Flaw) -> u16 {
     hub::start(flaw, serve)
 }
@@ -51,7 +51,7 @@ fn serve(number: usize, mut socket: &TcpStream, hub: &Mutex<Hub>) {
         }
         raw.drain(..place);
         place = 0;
-        // Writes of one socket must not mix.
+        // The lock keeps writes to a socket from interleaving.
         let mut hub = hub.lock().unwrap();
         let mut commands = Deserializer::from_slice(&text).into_iter::<Command>();
         let mut taken = 0;
@@ -80,7 +80,7 @@ fn answer(number: usize, socket: &TcpStream, hub: &mut Hub, command: &Command) -
             r#"{{"push":{{"channel":"{channel}","pub":{{"data":{data},"info":{info}}}}}}}"#
         );
         hub.publish(number, &framed(&push));
-        // Whoever publishes gets it, too.
+        // The publisher also receives its own message.
         return Some(format!("{push}\n{{\"id\":{id},\"publish\":{{}}}}"));
     }
     if command.subscribe.is_some() {

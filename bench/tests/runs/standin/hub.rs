@@ -1,11 +1,11 @@
-//! What servers of another kind have in common: whoever subscribes gets what somebody publishes.
+//! The publish-subscribe hub shared by the NATS and Centrifugo mocks.
 
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-/// What a hub does wrong with the first of each 50 messages.
+/// The fault injected into the first of every 50 messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
     None,
@@ -17,13 +17,13 @@ pub enum Flaw {
 
 pub struct Hub {
     flaw: Flaw,
-    /// Each with a number.
+    /// Subscribers with their connection numbers.
     members: Vec<(usize, TcpStream)>,
     published: usize,
     late: Vec<u8>,
 }
 
-/// Serves on a port, and says on which. `attend` has a connection, and its number.
+/// Starts a server that calls `handler` for each numbered connection, and returns its port.
 pub fn start(flaw: Flaw, attend: fn(usize, &TcpStream, &Mutex<Hub>)) -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -44,7 +44,7 @@ impl Hub {
         self.members.push((number, socket.try_clone().unwrap()));
     }
 
-    /// Writes a message to all others.
+    /// Writes a message to all subscribers except the publisher.
     pub fn publish(&mut self, number: usize, message: &[u8]) {
         self.published += 1;
         let flaw = if self.published % 50 == 1 { self.flaw } else { Flaw::None };
@@ -58,7 +58,7 @@ impl Hub {
             }
         };
         for (_, other) in self.members.iter_mut().filter(|(other, _)| *other != number) {
-            // Whoever has left is no affair of others.
+            // The subscriber may have disconnected.
             let _ = other.write_all(&bytes);
         }
     }

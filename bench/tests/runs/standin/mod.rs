@@ -1,5 +1,5 @@
-//! A small server that speaks the public protocol: what the generator is tried on over real sockets. It keeps
-//! messages in memory, and can be told to misbehave. What needs exact times is tried on `bench/src/simulated.rs`.
+//! An in-memory mock server for testing the generator over real sockets, with fault injection.
+//! Tests that need exact timing use `bench/src/simulated.rs`.
 
 pub mod centrifugo;
 pub mod hub;
@@ -23,13 +23,13 @@ use jindou_core::wire::jsonrpc::{self, ConnectResult, RpcCall};
 use jindou_core::wire::outbound::Framing;
 use serde_json::{Value, json};
 
-/// What the stand-in does wrong.
+/// The fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     None,
-    /// Acknowledges every message and delivers all but each 50th.
+    /// Acknowledges every message but does not deliver every 50th.
     LoseSome,
-    /// Delivers each 50th twice.
+    /// Delivers every 50th message twice.
     Double,
     /// Signs every RECV with another connection's key.
     WrongKey,
@@ -37,20 +37,20 @@ pub enum Fault {
     RefuseSome,
     /// Closes every second connection before CONNACK.
     HangUp,
-    /// Refuses every CONNECT with reason 2.
+    /// Rejects every CONNECT with reason 2.
     RefuseAll,
-    /// Acknowledges and delivers every message, and stores all but each 50th.
+    /// Acknowledges and delivers every message but does not store every 50th.
     ForgetSome,
-    /// Stores each 50th twice, and delivers both.
+    /// Stores and delivers every 50th message twice.
     StoreTwice,
-    /// Answers a SEND after [`SLOWNESS`].
+    /// Delays each SENDACK by [`SLOW_DELAY`].
     Slow,
 }
 
-/// How late a slow server answers.
+/// The response delay of a slow server.
 pub const SLOWNESS: Duration = Duration::from_millis(20);
 
-/// Where the stand-in listens.
+/// A running mock server and its ports.
 pub struct StandIn {
     pub tcp: u16,
     pub ws: u16,
@@ -71,7 +71,7 @@ struct Session {
 struct State {
     sessions: HashMap<String, Session>,
     groups: HashMap<String, Vec<String>>,
-    /// Messages of each channel, as the HTTP API shows them; `None`: it has forgotten one.
+    /// Messages by channel, in HTTP API form. `None` marks a dropped message.
     stored: HashMap<String, Vec<Option<Value>>>,
     messages: i64,
     connects: u32,
@@ -105,7 +105,7 @@ impl StandIn {
         }
     }
 
-    /// How many messages each channel has.
+    /// The message count of each channel.
     pub fn counts(&self) -> Vec<usize> {
         self.shared.lock().unwrap().stored.values().map(Vec::len).collect()
     }
@@ -152,7 +152,7 @@ fn client(mut socket: TcpStream, transport: Transport, shared: &Shared, fault: F
                     if fault == Fault::RefuseAll {
                         let refusal = Frame::Connack(Connack { reason: 2, ..Connack::default() });
                         framing.write(&mut out, |out| encode(&refusal, 5, out)).unwrap();
-                        // The caller may have left; that is its own affair.
+                        // The client may have disconnected.
                         let _ = writer.lock().unwrap().write_all(&out);
                         return;
                     }
@@ -330,11 +330,11 @@ fn push(session: &Session, event: &Event<'_>) {
         let write = |out: &mut Vec<u8>| encode(&Frame::Event(*event), session.version, out);
         session.framing.write(&mut out, write).unwrap();
     }
-    // The reader may have left; that is its own affair.
+    // The reader may have disconnected.
     let _ = session.socket.lock().unwrap().write_all(&out);
 }
 
-/// The id under which a channel is stored: that of two persons is the same for both.
+/// The stored channel ID. Both users of a direct channel share one.
 fn stored_id(from: &str, channel: &str, kind: u8) -> String {
     let mut pair = [from, channel];
     pair.sort_unstable();
@@ -368,7 +368,7 @@ fn recv(session: &Session, post: &Post<'_>, id: i64, seq: u32, fault: Fault) {
             })
             .unwrap();
     }
-    // The receiver may have left; that is its own affair.
+    // The receiver may have disconnected.
     let _ = session.socket.lock().unwrap().write_all(&out);
 }
 
@@ -394,7 +394,7 @@ fn http(mut socket: TcpStream, shared: &Shared, fault: Fault) {
         }
         let answer = called(head, body, shared, fault);
         let head_size = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", answer.len());
-        // The caller may have left; that is its own affair.
+        // The client may have disconnected.
         let _ = socket.write_all((head_size + &answer).as_bytes());
         if header("Connection") == Some("close") {
             return;
@@ -403,7 +403,7 @@ fn http(mut socket: TcpStream, shared: &Shared, fault: Fault) {
     }
 }
 
-/// The answer to a call of the HTTP API.
+/// Returns the response body for an API request.
 fn called(head: &str, body: &str, shared: &Shared, fault: Fault) -> String {
     let path = head.split(' ').nth(1).unwrap();
     let json: Value = serde_json::from_str(body).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! As much of a NATS server as fan-out needs.
+//! A minimal mock NATS server for fan-out tests.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -6,7 +6,7 @@ use std::sync::Mutex;
 
 use super::hub::{self, Flaw, Hub};
 
-/// Begins to serve, and says on which port.
+/// Starts the server and returns its port.
 pub fn start(flaw: Flaw) -> u16 {
     hub::start(flaw, serve)
 }
@@ -17,7 +17,7 @@ fn serve(number: usize, mut socket: &TcpStream, hub: &Mutex<Hub>) {
     let mut line = String::new();
     while reader.read_line(&mut line).is_ok_and(|size| size > 0) {
         let words: Vec<&str> = line.split_whitespace().collect();
-        // Writes of one socket must not mix.
+        // The lock keeps writes to a socket from interleaving.
         let mut hub = hub.lock().unwrap();
         let answer: &[u8] = match words[0] {
             "PING" => b"PONG\r\n",

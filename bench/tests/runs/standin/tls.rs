@@ -1,4 +1,4 @@
-//! A door with TLS before a port without.
+//! A TLS-terminating proxy.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
@@ -11,12 +11,12 @@ use rustls::{ServerConfig, ServerConnection};
 
 pub struct Door {
     pub port: u16,
-    /// PEM file of the certificate that it shows.
+    /// PEM file of the proxy's certificate.
     pub certificate: tempfile::NamedTempFile,
 }
 
 impl Door {
-    /// Before that port on loopback.
+    /// Starts a proxy for the loopback port `inner`.
     pub fn before(inner: u16) -> Door {
         let signed = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
         let mut certificate = tempfile::NamedTempFile::new().unwrap();
@@ -41,7 +41,7 @@ impl Door {
     }
 }
 
-/// Two threads, one for each direction; either ends when its reader does.
+/// Forwards each direction on its own thread until EOF.
 fn pass(mut outside: TcpStream, mut inside: TcpStream, mut tls: ServerConnection) {
     outside.set_nodelay(true).unwrap();
     inside.set_nodelay(true).unwrap();
@@ -75,7 +75,7 @@ fn pass(mut outside: TcpStream, mut inside: TcpStream, mut tls: ServerConnection
                 if tls.process_new_packets().is_err() {
                     return;
                 }
-                // It ends with "would block": there is no more for now.
+                // Returns `WouldBlock` once the plaintext is drained.
                 let _ = tls.reader().read_to_end(&mut plain);
             }
             while tls.wants_write() {

@@ -20,12 +20,12 @@ use crate::{
     runtime::spawn,
 };
 
-/// A node that reaches nobody.
+/// A host that cannot reach any peer.
 struct Lone {
     groups: Groups,
     router: Router,
     positions: Arc<Positions>,
-    /// How far its disk is, by its last hello.
+    /// The disk position in its last handshake.
     told: Rc<Cell<u64>>,
 }
 
@@ -136,7 +136,7 @@ impl Host for Lone {
     fn set_missing(&self, _: Option<String>) {}
 }
 
-/// Others remember what it says, and would take the disk for an old copy after the next start.
+/// Peers remember the position, and would report a false rollback after the next restart.
 #[test]
 fn a_node_that_was_alone_says_no_more_of_its_disk_than_it_will_know_later() {
     Runtime::new(1).block_on(async {

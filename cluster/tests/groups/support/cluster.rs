@@ -1,5 +1,4 @@
-//! Some nodes in one thread: the code of one node each, over links that are function calls with
-//! delays, and the pings that go with them.
+//! Several nodes in one thread, connected by mock links with delays and pings.
 
 use std::{
     cell::{Cell, RefCell},
@@ -28,7 +27,7 @@ pub(crate) struct World {
     pub(crate) cut: BTreeSet<NodeId>,
     pub(crate) frames: usize,
     pub(crate) is_backlogged: bool,
-    /// Every frame, ping and answer takes up to this long.
+    /// The maximum delay of each frame, ping and response.
     pub(crate) delay_max: Duration,
     dice: u64,
     start: Instant,
@@ -40,7 +39,7 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn now_ms(&self) -> u64 {
-        // Far from zero: clocks have any origin.
+        // Offset from zero, because a clock may have any origin.
         1_000_000 + u64::try_from(self.start.elapsed().as_millis()).unwrap()
     }
 
@@ -62,7 +61,7 @@ impl World {
         self.nodes.get(&to).filter(|_| !self.is_cut(from, to)).cloned()
     }
 
-    /// A node leads: nobody else may be sure that it does.
+    /// Checks that no other node holds a lease when a node becomes leader.
     fn on_leading(&mut self, node: NodeId, slot: SlotId) {
         let now_ms = self.now_ms();
         for (other, seen) in self.seen.iter().filter(|(other, _)| **other != node) {
@@ -77,7 +76,7 @@ impl World {
     }
 }
 
-/// One node's way to the others.
+/// One node's transport.
 #[derive(Clone)]
 pub(crate) struct Wire {
     from: NodeId,
@@ -132,14 +131,14 @@ pub(crate) struct Cluster {
     pub(crate) world: Rc<RefCell<World>>,
     pub(crate) nodes: BTreeMap<u64, TestNode>,
     pub(crate) lanes: BTreeMap<u64, Lanes>,
-    /// Nodes that have lost a disk which the others remember.
+    /// Wiped nodes whose previous disk their peers remember.
     emptied: BTreeSet<u64>,
     on_disk: bool,
     pub(crate) next: u64,
     pub(crate) slots: Vec<SlotId>,
 }
 
-/// What a node keeps while it is down.
+/// A node's storage, which survives restarts.
 pub(crate) enum Lanes {
     Memory(Arc<MemoryLog>, Arc<MemoryState>),
     Disk(TempDir, Option<Storage>),
@@ -190,13 +189,13 @@ impl Drop for Lanes {
     }
 }
 
-/// How a member is reached in these tests.
+/// A test member and its address.
 pub(crate) fn member(id: u64) -> (NodeId, Node) {
     (NodeId(id), Node { addr: format!("10.0.0.{id}:11110"), api_url: String::new() })
 }
 
 impl Cluster {
-    /// Three nodes with one slot.
+    /// Starts three nodes with one group.
     pub(crate) async fn start() -> Self {
         Self::start_on(false).await
     }
@@ -205,7 +204,7 @@ impl Cluster {
         Self::of(3, 3, &[SLOT], on_disk).await
     }
 
-    /// So many nodes, with so many replicas of each slot.
+    /// Starts `node_count` nodes with `replica_count` replicas per group.
     pub(crate) async fn of(
         node_count: u64,
         replica_count: usize,
@@ -243,7 +242,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a node: what it has on disk is opened.
+    /// Starts a node and opens its stored groups.
     pub(crate) async fn boot(&mut self, id: u64) {
         let lanes = self.lanes.entry(id);
         let disk = lanes.or_insert_with(|| Lanes::new(self.on_disk)).open(id);
@@ -253,7 +252,7 @@ impl Cluster {
         let on_leading = Rc::new(move |slot| world.borrow_mut().on_leading(NodeId(id), slot));
         let node = TestNode::start_watched(id, disk, wire, options, no_meddling(), on_leading);
         if self.emptied.contains(&id) {
-            // The others say so before they have links with it.
+            // Peers report its earlier disk position in the handshake.
             assert!(!node.positions.bears(NodeId(id % 3 + 1), 1_000));
         }
         {
@@ -269,7 +268,7 @@ impl Cluster {
         self.nodes.insert(id, node);
     }
 
-    /// A node that is down gets an empty disk, on which it has only written down something of itself.
+    /// Gives a stopped node a new disk that holds only a node record.
     pub(crate) fn empty(&mut self, id: u64) {
         let log = Arc::new(MemoryLog::new());
         wait(|done| log.save_vote(u16::MAX, Bytes::from_static(b"{}"), done)).unwrap();
@@ -277,7 +276,7 @@ impl Cluster {
         self.emptied.insert(id);
     }
 
-    /// The node is gone, as far as the others can tell.
+    /// Stops a node without notifying its peers.
     pub(crate) async fn kill(&mut self, id: u64) {
         {
             let mut world = self.world.borrow_mut();
@@ -315,7 +314,7 @@ impl Cluster {
         self.next += 1;
     }
 
-    /// Proposes at the leader and waits until the nodes that live have applied it all.
+    /// Proposes on the leader and waits until all live replicas have applied the entries.
     pub(crate) async fn write(&mut self, count: u64) {
         let leader = self.leader().await;
         for _ in 0..count {
@@ -410,7 +409,7 @@ impl Link {
             (world.now_ms(), world.reach(from, to).is_some(), world.incarnations[&to])
         };
         let (up, heard_ms) = self.0.get();
-        // Links break with the process that has them.
+        // A restart breaks the peer's links.
         let is_broken = now_ms > heard_ms + SILENCE_MS || self.1.get() != incarnation;
         if up && is_broken {
             self.0.set((false, 0));

@@ -1,4 +1,4 @@
-//! A shard that counts: what the tests put around the groups in place of core, net and wiring.
+//! A mock shard that counts entries. It replaces core, net and the wiring in these tests.
 
 pub(crate) mod cluster;
 
@@ -28,13 +28,13 @@ use jindou_storage::{
 
 pub(crate) type LaneResult = Result<Outcome, StorageError>;
 
-/// What a shard knows of a slot: enough to show that two shards applied the same.
+/// A group's state in the mock shard: enough to check that replicas applied the same entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Toy {
     pub(crate) applied: Option<LogId>,
-    /// Entries applied, blanks and memberships left out.
+    /// Applied entries, excluding blanks and memberships.
     pub(crate) count: u64,
-    /// Of all of them in order.
+    /// An order-dependent hash of those entries.
     pub(crate) hash: u64,
 }
 
@@ -66,7 +66,7 @@ impl Toy {
     }
 }
 
-/// What a shard has seen.
+/// The events that the mock shard has received.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) toys: BTreeMap<SlotId, Toy>,
@@ -74,16 +74,16 @@ pub(crate) struct Seen {
     pub(crate) committed: Vec<(SlotId, u64)>,
     pub(crate) failed: Vec<(SlotId, u64)>,
     pub(crate) leading: BTreeMap<SlotId, bool>,
-    /// Leases of slots that it leads, as told last.
+    /// The last reported lease of each group that it leads.
     pub(crate) leases: BTreeMap<SlotId, u64>,
-    /// Leaders and terms, as told last.
+    /// The last reported leaders and terms.
     pub(crate) leaders: BTreeMap<SlotId, (Option<NodeId>, u64)>,
     pub(crate) opened: BTreeMap<SlotId, usize>,
-    /// Events in words, for tests of their order.
+    /// Event descriptions, for checking their order.
     pub(crate) events: Vec<String>,
 }
 
-/// What a node has of its disk.
+/// A node's storage handles.
 pub(crate) struct Disk {
     log: Arc<dyn LogStorage>,
     state: Arc<dyn StateStorage>,
@@ -100,7 +100,7 @@ impl Disk {
     }
 }
 
-/// What happens to answers of the lanes on their way.
+/// Rewrites storage results to inject errors.
 pub(crate) type Meddle = Rc<dyn Fn(LaneResult) -> LaneResult>;
 
 /// A node with one shard.
@@ -114,7 +114,7 @@ pub(crate) struct TestNode {
     pub(crate) positions: Arc<Positions>,
     /// Events wait while this is set.
     pub(crate) paused: Rc<Cell<bool>>,
-    /// Applied entries are given to the state lane with this many more rows.
+    /// Extra rows persisted with each applied entry.
     pub(crate) ballast: Rc<Cell<usize>>,
     pub(crate) id: NodeId,
 }
@@ -140,7 +140,7 @@ impl TestNode {
         Self::start_watched(id, disk, transport, options, meddle, Rc::new(|_| ()))
     }
 
-    /// `on_leading` is called when the shard hears that it leads a slot.
+    /// `on_leading` is called when the shard becomes a group's leader.
     pub(crate) fn start_watched(
         id: u64,
         disk: Disk,
@@ -267,7 +267,7 @@ impl TestNode {
         }
     }
 
-    /// Opens slots and makes a cluster of one of those that are fresh.
+    /// Opens groups and bootstraps the new ones with this node as the only member.
     pub(crate) async fn open_alone(&self, slots: &[SlotId]) {
         self.groups.open(slots).await.unwrap();
         let members = BTreeMap::from([(self.id, Node::default())]);
@@ -301,7 +301,7 @@ impl TestNode {
     }
 }
 
-/// Waits for a condition; ten seconds are an error of the test.
+/// Waits for a condition, and panics after ten seconds.
 pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     for _ in 0..10_000 {
         if condition() {
@@ -312,8 +312,8 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     panic!("not within ten seconds: {what}");
 }
 
-/// Runs a test in a runtime of its own, as a process would: when it returns, tasks and timers are
-/// gone, without a word to anybody.
+/// Runs a test in a fresh runtime. On return, its tasks and timers are dropped abruptly, as in a
+/// process exit.
 pub(crate) fn liveness<O: Send + 'static>(test: impl AsyncFnOnce() -> O + Send + 'static) -> O {
     std::thread::spawn(move || Runtime::new(1).block_on(test())).join().unwrap()
 }

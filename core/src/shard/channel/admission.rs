@@ -98,7 +98,8 @@ impl SendGate {
         ctx.flow.on_confirmed(channel);
     }
 
-    /// This shard no longer leads the slot: its waiting sends go to the next leader.
+    /// Returns the waiting sends of a Raft group after leadership is lost, so that they go to the
+    /// next leader.
     pub(crate) fn return_waiting(&mut self, ctx: &mut Context, slot: SlotId) {
         let slot_count = ctx.settings.slot_count;
         for (task, epoch) in ctx.flow.resign(|channel| channel.slot(slot_count) == slot) {

@@ -1,20 +1,21 @@
-//! Command cursors: the rows in which users' positions in a command channel stand (docs/messages.md#command-positions).
-//! Every recipient of a stored command has one, so that it finds the command when it comes.
+//! Command cursors: the rows that hold each user's position in a command channel
+//! (docs/messages.md#command-positions). Every recipient of a stored command message has one, so
+//! that it finds the message when it syncs.
 //!
 //! ```text
-//! command channel's slot ──Question::Commands──► base channel's slot ──outbox──► users' slots
-//!        ◄──────────────────answer─────────────────────┘ ◄────────taken────────────┘
+//! command channel's group ──remote lookup──► base channel's group ──outbox──► users' groups
+//!         ◄────────────────response────────────────┘ ◄────────confirmation────────┘
 //! ```
-//! The leader of the base channel remembers which recipients have theirs: most commands cost a
-//! question and no write. The rows are there before the command is stored. The sender's own is made
-//! by the command's entry, which knows the seq up to which the sender needs nothing.
+//! The base channel's leader tracks which recipients have a cursor, so most command messages cost
+//! one lookup and no write. Cursors exist before the message is stored. The sender's cursor is
+//! created by the message's own entry, which knows the seq up to which the sender needs nothing.
 //!
-//! A row lives as long as the membership: joining and leaving take it away, and the next command makes
-//! one that begins where the commands end that were there before. Until all nodes read
-//! [`Command::OpenCommandsAfter`] it begins at the first of them.
+//! A cursor lasts as long as the membership: joining or leaving deletes it, and the next command
+//! message creates one that starts after the existing messages. Until all nodes support
+//! [`Command::OpenCommandsAfter`], it starts at the first message.
 //!
-//! Between two people, or a user and an agent, nobody is asked: the entry of the first command makes
-//! both rows.
+//! Person and agent channels need no lookup: the entry of the first command message creates both
+//! cursors.
 
 use std::sync::Arc;
 
@@ -35,15 +36,15 @@ use crate::{
     },
 };
 
-/// Questions that wait for rows.
+/// Remote lookups waiting for cursors to be created.
 type Questions = Vec<(Caller, Arc<ShardRequest>)>;
 
-/// Cursors that are being made, by base channel, and who waits for them.
+/// Cursor creations in progress, by base channel, with the lookups waiting for them.
 #[derive(Debug, Default)]
 pub(crate) struct Cursors(Map<ChannelId, Questions>);
 
 impl Cursors {
-    /// A command of `sender` wants to be stored: may it, and has everybody a cursor?
+    /// Authorizes a command message from `sender`, and responds once every recipient has a cursor.
     pub(crate) fn on_question(
         &mut self,
         ctx: &mut Context,
@@ -51,7 +52,7 @@ impl Cursors {
         (caller, request): (Caller, &Arc<ShardRequest>),
         (sender, trusted, base): (&Name, bool, &ChannelId),
     ) {
-        // By which rules cursors are made is heard in a moment.
+        // Cursor creation depends on the entry format, which will be known shortly.
         if !ctx.leads_now(base.slot(ctx.settings.slot_count)) || ctx.format == 0 {
             return ctx.respond(caller, ShardResponse::NotLeader);
         }
@@ -64,7 +65,7 @@ impl Cursors {
                 return ctx.respond(caller, ShardResponse::Code(code));
             }
         }
-        // Others may have asked before, and the cursors are on their way.
+        // An earlier lookup may already be creating cursors.
         if let Some(waiting) = self.0.get_mut(base) {
             waiting.push((caller, request.clone()));
             return;
@@ -81,7 +82,8 @@ impl Cursors {
             };
             return ctx.respond(caller, response);
         }
-        // Asked again when the cursors are there, it must be left to the entry once more.
+        // This lookup is replayed once the cursors exist, and must then defer the sender's cursor
+        // to the entry again.
         if opens_sender
             && let Some(channel) = store.loaded_channel(base)
             && let Some(cursors) = &mut channel.missing_cursors
@@ -92,14 +94,15 @@ impl Cursors {
         if ctx.format < 3 {
             return self.propose(ctx, (store, slots), base, uids, None);
         }
-        // The commands of before are in another slot.
+        // The existing command messages are in another Raft group.
         let channel = command_channel(base);
         let to = To::Slot(channel.slot(ctx.settings.slot_count));
         let requester = Requester::Cursors { base: base.clone(), uids };
         ctx.ask(ShardRequest::Api(Request::LastSeq { channel }), to, requester);
     }
 
-    /// The command channel of a base has this many commands; `None`: nobody knows.
+    /// Continues cursor creation with the command channel's last seq, or `None` if the request for
+    /// it failed.
     pub(crate) fn on_command_count(
         &mut self,
         ctx: &mut Context,
@@ -114,7 +117,7 @@ impl Cursors {
         }
     }
 
-    /// A command is delivered: whoever became a recipient while it was on its way gets a cursor too.
+    /// Creates cursors for users who became recipients while a command message was in flight.
     pub(crate) fn on_delivered(
         &mut self,
         ctx: &mut Context,
@@ -125,7 +128,8 @@ impl Cursors {
         if !kind::keeps_cursors(base.kind) || self.0.contains_key(base) {
             return;
         }
-        // Nothing is known of a channel that was never asked about here: the next command asks.
+        // Cursors are not tracked before a channel's first lookup on this shard; the next command
+        // message triggers one.
         let missing = store.loaded_channel(base).and_then(|c| c.missing_cursors.as_ref());
         let uids = missing.map(|missing| missing.late()).unwrap_or_default();
         if uids.is_empty() {
@@ -141,7 +145,8 @@ impl Cursors {
         self.0.insert(base.clone(), waiting);
     }
 
-    /// The cursors begin after this command; `None`: by the rules of before format 3, at the first.
+    /// Proposes cursors that start after `read_to`. With `None` (before format 3), they start at
+    /// the first message.
     fn propose(
         &mut self,
         ctx: &mut Context,
@@ -162,7 +167,8 @@ impl Cursors {
         }
     }
 
-    /// The cursors are there, or will not be: whoever waited goes on, or asks again.
+    /// Finishes cursor creation. Waiting lookups are replayed on success; on failure, their
+    /// requesters retry.
     pub(crate) fn on_made(
         &mut self,
         ctx: &mut Context,

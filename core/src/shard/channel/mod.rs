@@ -1,5 +1,5 @@
-//! Which sends enter a channel (docs/messages.md#who-may-send): sends of one channel are decided in
-//! their written order, those that need an answer of another slot wait at the channel's gate.
+//! Send authorization (docs/messages.md#who-may-send). A channel's sends are decided in submission
+//! order; those that need a remote lookup in another Raft group wait at the channel's gate.
 
 mod admission;
 mod cursors;
@@ -31,26 +31,27 @@ use crate::{
     },
 };
 
-/// Sends that may wait for one channel to be loaded, or at its gate; more are refused (15).
+/// The maximum number of sends waiting for one channel to load, or at its gate. Further sends are
+/// rejected (code 15).
 const WAITING_SENDS_MAX: usize = 8_192;
 
-/// What comes from other shards to the channels of this one. Never knows a socket.
+/// Orders and authorizes the sends addressed to this shard's channels. Has no access to sockets.
 #[derive(Debug, Default)]
 pub(crate) struct SendGate {
-    /// By slot and shard: what has come of its sends.
+    /// The receive state of each send stream, by Raft group and source shard.
     inflows: Map<(SlotId, ShardAddr), Inflow>,
-    /// The last question of this step, and its number.
+    /// The latest remote lookup of this turn, and its request ID.
     asked: Option<(Question, u64)>,
     pub(crate) cursors: Cursors,
 }
 
-/// What has come from one shard for one slot.
+/// The receive state of one shard's sends to one Raft group.
 #[derive(Debug)]
 struct Inflow {
     epoch: Epoch,
-    /// The number of the last send that was taken of this epoch.
+    /// The number of the last send accepted in this epoch.
     last: Option<u64>,
-    /// Nothing is taken of epochs up to this one.
+    /// Sends of this epoch and earlier ones are rejected.
     refused: Option<Epoch>,
 }
 
@@ -65,7 +66,7 @@ enum Verdict {
     Ask(Question),
 }
 
-/// What a send is judged by.
+/// The state needed to authorize a send.
 pub(crate) struct Judge<'a> {
     pub(crate) store: &'a mut Store,
     pub(crate) slots: &'a mut Slots,
@@ -73,12 +74,13 @@ pub(crate) struct Judge<'a> {
 }
 
 impl SendGate {
-    /// What was asked in earlier steps may be answered already, by lists that have changed since (G7).
+    /// Stops sharing the previous turn's lookup: it may have been answered from lists that have
+    /// since changed (G7).
     pub(crate) fn begin_step(&mut self) {
         self.asked = None;
     }
 
-    /// A message has come to the slot of its channel.
+    /// Handles a send that has reached its channel's Raft group, checking its epoch and sequence.
     pub(crate) fn on_send(
         &mut self,
         ctx: &mut Context,
@@ -90,7 +92,7 @@ impl SendGate {
         let inflow = self.inflows.entry((slot, task.from)).or_insert(fresh);
         if inflow.epoch != epoch {
             if epoch.is_until(inflow.epoch) {
-                // Its sender has sent it again meanwhile.
+                // The sender has since retransmitted it in a later epoch.
                 return;
             }
             *inflow = Inflow { epoch, last: None, refused: inflow.refused };
@@ -106,7 +108,7 @@ impl SendGate {
         self.take_send(ctx, judge, task, epoch);
     }
 
-    /// A send in its turn.
+    /// Processes a send that has passed the sequence check.
     pub(crate) fn take_send(
         &mut self,
         ctx: &mut Context,
@@ -162,7 +164,8 @@ impl SendGate {
         channel.push_gated(Gated { task, epoch, question, verdict, opens_sender: false });
     }
 
-    /// Asks another slot, and gives the question's number. Sends in a row of one step share it: all have come before it is answered.
+    /// Starts a remote lookup and returns its request ID. Consecutive sends in one turn share a
+    /// lookup, which is safe because all of them arrived before it is answered.
     fn ask(&mut self, ctx: &mut Context, channel: &Channel, question: Question) -> u64 {
         if let Some((asked, id)) = &self.asked
             && *asked == question
@@ -173,7 +176,7 @@ impl SendGate {
         let (to, is_shared) = match &question {
             Question::Person { receiver, .. } => (ctx.slot_of(receiver), true),
             Question::Member { channel, .. } => (ctx.slot_of(&channel.id), true),
-            // Its answer may be for one command only.
+            // The response may be valid for only one command message.
             Question::Commands { base, .. } => (ctx.slot_of(&base.id), false),
         };
         let (request, requester) =
@@ -183,7 +186,7 @@ impl SendGate {
         id
     }
 
-    /// The answer: what stands at the gate goes on as far as it is decided, in order.
+    /// Handles a lookup response and releases the decided sends at the front of the gate, in order.
     pub(crate) fn on_verdict(
         &mut self,
         ctx: &mut Context,
@@ -202,7 +205,7 @@ impl SendGate {
         }
     }
 
-    /// A send is allowed or refused.
+    /// Completes authorization: proposes, delivers or rejects the send.
     fn decided(
         &mut self,
         ctx: &mut Context,
@@ -212,7 +215,7 @@ impl SendGate {
     ) {
         let refused = self.inflows.get(&(slot, task.from)).is_some_and(|i| i.refuses(epoch));
         let message = &task.message;
-        // By which rules a message is another one is heard in a moment.
+        // Deduplication rules depend on the entry format, which will be known shortly.
         let is_unheard = ctx.format == 0 && message.is_stored();
         if code == Code::SystemError || refused || is_unheard {
             return self.send_again(ctx, slot, task, epoch);
@@ -242,7 +245,7 @@ impl SendGate {
             }
             let done = SendOutcome::Done { message_id: message.id, seq: 0, code };
             self.answer(ctx, slot, (task, epoch), done);
-            // Whoever only tries names nobody.
+            // A dry run has an empty recipient list.
             let is_for_somebody = task.recipients.as_ref().is_none_or(|plan| !plan.is_empty());
             if code == Code::Success && is_for_somebody {
                 let mut message = message.clone();
@@ -281,7 +284,7 @@ impl SendGate {
         }
     }
 
-    /// The sender sends it again, and all that follows it.
+    /// Requests retransmission of this send and all later ones.
     pub(crate) fn send_again(
         &mut self,
         ctx: &mut Context,
@@ -292,7 +295,8 @@ impl SendGate {
         self.answer(ctx, slot, (task, epoch), SendOutcome::Again);
     }
 
-    /// Tells a sender. After a refusal nothing more of its epoch is taken.
+    /// Responds to the sending shard. After a retry request, all further sends of that epoch are
+    /// rejected.
     pub(crate) fn answer(
         &mut self,
         ctx: &mut Context,
@@ -314,14 +318,14 @@ impl SendGate {
 }
 
 impl Judge<'_> {
-    /// Whether a send counts for the bound of its channel: those of clients do.
+    /// Whether a send counts against its channel's rate limit. Only client sends do.
     fn counts(&self, ctx: &Context, task: &SendTask) -> bool {
         ctx.limits.channels.is_on()
             && task.origin.session().is_some()
             && !self.systems.is_system(&task.message.from)
     }
 
-    /// Decides from memory, or says what must be asked elsewhere.
+    /// Authorizes a send from cached state, or returns the remote lookup that it needs.
     fn judge(&mut self, ctx: &Context, task: &SendTask) -> Verdict {
         let message = &task.message;
         let (channel_id, sender) = (&message.channel, &*message.from);
@@ -350,7 +354,7 @@ impl Judge<'_> {
             if self.systems.is_system(receiver) {
                 return Verdict::Now(Code::Success);
             }
-            // Asked of memory first: most receivers live on this shard when there are few.
+            // Try the local cache first: with few shards, most recipients are on this one.
             if ctx.leads_now(ctx.slot_of(receiver))
                 && let Some(personal) = self.store.loaded_personal(receiver)
             {
@@ -369,7 +373,7 @@ impl Judge<'_> {
     }
 }
 
-/// Another slot asks whether somebody may write to a person or a channel that this shard leads.
+/// Serves a remote lookup: whether a sender may write to a user or channel that this shard leads.
 pub(crate) fn on_question(
     ctx: &mut Context,
     store: &mut Store,
@@ -399,17 +403,18 @@ pub(crate) fn on_question(
     ctx.respond(caller, ShardResponse::Code(code));
 }
 
-/// The command that stores a message, as the leader's settings want it.
+/// Builds the command that stores a message, according to the leader's settings.
 fn new_message(ctx: &Context, task: &SendTask, opens_sender: bool) -> NewMessage {
     let message = &task.message;
     let opens_conversations = match (message.channel.command_base(), message.channel.kind) {
         (Some(base), _) => is_pair(base.kind) || opens_sender,
         (None, kind::PERSON) => ctx.settings.person_allow_off,
-        // The visitor is no member: nobody else gives it a row.
+        // The visitor is not a member, so nothing else creates its conversation.
         (None, kind::CUSTOMER_SERVICE | kind::VISITORS) => true,
         (None, _) => false,
     };
-    // An order's number, say, under which several messages are sent. A stream is its number.
+    // Several messages may share a client message number, such as an order number. A stream is
+    // identified by its number alone.
     let tells_by_content = ctx.format >= 3 && !message.is_stream();
     let by_content = if tells_by_content { flag::BY_CONTENT } else { 0 };
     NewMessage {

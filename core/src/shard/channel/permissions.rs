@@ -1,5 +1,5 @@
-//! Who may write to a channel (docs/messages.md#who-may-send): by its flags, its members, and its deny
-//! and allow lists.
+//! Send permissions (docs/messages.md#who-may-send): channel flags, membership, and deny and allow
+//! lists.
 
 use crate::{
     channel_info::{ChannelInfo, List, kind},
@@ -8,7 +8,7 @@ use crate::{
     shard::store::Channel,
 };
 
-/// Whether the channel takes messages at all (docs/messages.md#channel-flags).
+/// Whether the channel accepts messages at all (docs/messages.md#channel-flags).
 pub(super) fn check_open(channel: &Channel) -> Code {
     match channel.info() {
         _ if !kind::has_flags(channel.id.kind) => Code::Success,
@@ -33,7 +33,8 @@ pub(super) fn check_member(channel: &Channel, sender: &str) -> Code {
     }
 }
 
-/// Whether the owner of this personal channel takes messages of `sender` (docs/messages.md#person-channels).
+/// Whether the owner of this personal channel accepts messages from `sender`
+/// (docs/messages.md#person-channels).
 pub(super) fn check_person(channel: &Channel, sender: &str, allow_off: bool) -> Code {
     if channel.has(List::Deny, sender) {
         Code::InBlacklist
@@ -44,7 +45,7 @@ pub(super) fn check_person(channel: &Channel, sender: &str, allow_off: bool) -> 
     }
 }
 
-/// Whether a sender passes without any list (docs/messages.md#sender-lists).
+/// Whether a sender is exempt from all list checks (docs/messages.md#sender-lists).
 pub(super) fn passes_without_lists(channel: &ChannelId, sender: &str, trusted: bool) -> bool {
     let id = &*channel.id;
     trusted

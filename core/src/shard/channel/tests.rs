@@ -11,7 +11,7 @@ use crate::{
     shard::testing::{context, load_channel},
 };
 
-/// The gate, and what it is handed.
+/// A send gate and its dependencies.
 struct World {
     ctx: Context,
     gate: SendGate,
@@ -22,7 +22,7 @@ struct World {
 }
 
 impl World {
-    /// With this channel in memory.
+    /// Creates a fixture with `channel` cached.
     fn new(channel: ChannelId) -> Self {
         let (mut ctx, mut store) = (context(Settings::default()), Store::default());
         load_channel(&mut ctx, &mut store, &channel, ChannelRows::default());
@@ -30,7 +30,7 @@ impl World {
         Self { ctx, gate, store, slots: Slots::new(1), systems, channel }
     }
 
-    /// The message `number` of "a" comes, which is not stored, behind `after`.
+    /// Submits unstored send `number` from "a", whose predecessor is `after`.
     fn send(&mut self, epoch: u32, (number, after): (u64, u64), trusted: bool) {
         let channel = self.channel.clone();
         let flags = flag::NO_PERSIST;
@@ -48,7 +48,7 @@ impl World {
         gate.on_send(ctx, &mut Judge { store, slots, systems }, (Arc::new(task), epoch, after));
     }
 
-    /// The questions that were asked since.
+    /// The IDs of the lookups started since the last call.
     fn asked(&mut self) -> Vec<u64> {
         let requests = self.ctx.local.drain(..).filter_map(|task| match task {
             Task::Envelope(Envelope::Request { id, .. }) => Some(id),
@@ -57,14 +57,14 @@ impl World {
         requests.collect()
     }
 
-    /// The receiver's slot has answered the question.
+    /// Responds to a lookup on behalf of the recipient's Raft group.
     fn answer(&mut self, question: u64, code: Code) {
         let Self { ctx, gate, store, slots, systems, channel } = self;
         let judge = &mut Judge { store, slots, systems };
         gate.on_verdict(ctx, judge, (question, &*channel), (code, false));
     }
 
-    /// Which sends were answered since, and how; `None`: they are to come again.
+    /// The send responses since the last call. `None` is a retry request.
     fn answered(&mut self) -> Vec<(u64, Option<Code>)> {
         let mut answered = Vec::new();
         for task in self.ctx.local.drain(..) {

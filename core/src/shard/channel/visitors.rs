@@ -1,4 +1,4 @@
-//! Visitors, who are no members of their own channels, and their conversations with them.
+//! Conversation creation for visitors, who are not members of their own channels.
 
 use super::{Judge, WAITING_SENDS_MAX};
 use crate::{
@@ -8,8 +8,8 @@ use crate::{
 };
 
 impl Judge<'_> {
-    /// The first message of a visitor's channel gives the visitor a conversation. In 0.1.0 it did not, so that one
-    /// that has messages may have none.
+    /// Ensures that the visitor has a conversation. The channel's first message normally creates
+    /// it, but channels written by 0.1.0 may have messages and no conversation.
     pub(super) fn open_for_visitor(&mut self, ctx: &mut Context, channel: &ChannelId) {
         let loaded = self.store.loaded_channel(channel);
         let is_older = loaded.is_some_and(|channel| channel.last_seq > 0);
@@ -18,8 +18,9 @@ impl Judge<'_> {
         }
     }
 
-    /// Gives a visitor a conversation if it has none. The visitor lives in the slot of its channel, and is read before
-    /// that is proposed: an entry that waits for rows holds all others of its slot up.
+    /// Creates the visitor's conversation if it is missing. The visitor is in its channel's Raft
+    /// group and is loaded before proposing, because an entry that waits for rows blocks the whole
+    /// group.
     pub(crate) fn open_if_absent(&mut self, ctx: &mut Context, channel: &ChannelId) {
         if self.store.waiting_for_user(&channel.id) >= WAITING_SENDS_MAX {
             return;
@@ -33,7 +34,7 @@ impl Judge<'_> {
         let slot = ctx.slot_of(&uid);
         let action = ConversationAction::OpenIfAbsent { read_to: 0 };
         let change = ConversationChange { uid, channel, action };
-        // Refused, the next message does it.
+        // If the command is rejected, the next message retries.
         self.slots.offer(ctx, slot, [(Command::Conversation(change), Waiter::Nobody)]);
     }
 }

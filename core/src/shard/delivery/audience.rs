@@ -22,14 +22,15 @@ pub(super) struct Listener {
 /// The online members of one channel.
 #[derive(Debug, Default)]
 pub(super) struct Audience {
-    /// The membership and the presence version that `listeners` reflects.
+    /// The membership and the presence version that `sessions` reflects.
     slots: Map<SlotId, (MemberSet, u64)>,
     listeners: Vec<Listener>,
     is_sorted: bool,
 }
 
 impl Audience {
-    /// Brings a slot up to date with these members and the current sessions. Returns the number of lookups.
+    /// Updates one Raft group's entries from these members and the current sessions. Returns the
+    /// number of lookups.
     pub(super) fn refresh(&mut self, slot: SlotId, members: &MemberSet, users: &Users) -> usize {
         let version = users.changes().version();
         let known = self.slots.insert(slot, (members.clone(), version));
@@ -90,7 +91,8 @@ impl Audiences {
         &mut self.0.entry(channel.clone()).or_default().value
     }
 
-    /// Sorted by shard and connection. Only the listeners of slots that were just refreshed are valid.
+    /// Sorted by shard and connection. Only the sessions of Raft groups that were just refreshed
+    /// are valid.
     pub(super) fn listeners(&mut self, channel: &ChannelId, now_ms: u64) -> &[Listener] {
         let Some(Cached { value: audience, size, used_ms }) = self.0.get_mut(channel) else {
             return &[];
@@ -102,7 +104,8 @@ impl Audiences {
         &audience.listeners
     }
 
-    /// This shard no longer owns the slot's presence, whose versions start again if it does later.
+    /// Drops a Raft group whose presence this shard no longer owns. Its versions restart if
+    /// ownership returns.
     pub(super) fn forget_slot(&mut self, slot: SlotId) {
         for Cached { value: audience, .. } in self.0.values_mut() {
             if audience.slots.swap_remove(&slot).is_some() {

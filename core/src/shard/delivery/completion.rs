@@ -1,4 +1,5 @@
-//! On whose behalf something is delivered, and what is left to do for each.
+//! Completion tracking: counts the outstanding work of each delivery, and notifies its owner when
+//! none is left.
 
 use std::collections::VecDeque;
 
@@ -21,10 +22,10 @@ use crate::{
     },
 };
 
-/// Credit is returned after so many bytes at the latest: a quarter of the smallest default window.
+/// Credit is returned after at most this many bytes: a quarter of the smallest default window.
 const CREDIT_STEP: usize = 16 << 10;
 
-/// What is under way.
+/// Reference counts of all in-flight deliveries.
 #[derive(Debug, Default)]
 pub(crate) struct Completions {
     entries: Map<SlotId, Undelivered>,
@@ -32,22 +33,22 @@ pub(crate) struct Completions {
     messages: Map<u64, Windowed>,
     last_message: u64,
     parcels: Map<ShardAddr, Incoming>,
-    /// Whom this shard owes word that parcels are done, and of which that are not the first ones.
+    /// The shards that are owed a receipt, with the numbers of batches completed out of order.
     owed: Map<ShardAddr, Vec<u64>>,
-    /// Parcels that were done since nothing was owed.
+    /// The number of batches completed since `owed` was last empty.
     owed_count: usize,
-    /// A caller or a channel window waits for one of them.
+    /// Whether a caller or a channel window is waiting for one of these receipts.
     is_urgent: bool,
-    /// What waits until other shards have ended sessions.
+    /// Deliveries waiting for other shards to close sessions.
     pub(super) endings: Endings,
 }
 
-/// Parcels of one shard that have not done their work.
+/// The incomplete batches received from one shard.
 #[derive(Debug)]
 struct Incoming {
     epoch: Epoch,
     first: u64,
-    /// How many things are left to do for each, and whether its completion is urgent.
+    /// Each batch's reference count, and whether its receipt is urgent.
     counts: VecDeque<(u32, bool)>,
     /// Bytes received since credit was last returned.
     uncredited: usize,
@@ -76,15 +77,15 @@ struct Windowed {
     parent: Completion,
 }
 
-/// What the leader of a slot has stored and not delivered: how much is left to do for each entry. It goes
-/// on when the leadership is lost: what was on its way still is.
+/// The entries that a leader has applied but not yet delivered. This outlives leadership, because
+/// deliveries in flight continue.
 #[derive(Debug, Default)]
 struct Undelivered {
-    /// Index of an entry and what is left to do for it, ascending.
+    /// Entry indexes in ascending order, with their reference counts.
     entries: VecDeque<(u64, u32)>,
-    /// The last entry for which there was something to do.
+    /// The last entry that needed delivery.
     last: u64,
-    /// The index up to which followers were told.
+    /// The delivered index last reported to followers.
     told: u64,
 }
 
@@ -112,7 +113,7 @@ impl Completions {
         self.messages.get(&number).map_or(Completion::None, |windowed| windowed.parent)
     }
 
-    /// One thing more is to do.
+    /// Adds one unit of outstanding work.
     pub(crate) fn hold(&mut self, completion: Completion) {
         match completion {
             Completion::None | Completion::Ended(_) => {}
@@ -133,7 +134,7 @@ impl Completions {
         }
     }
 
-    /// One thing is done.
+    /// Completes one unit of work.
     pub(crate) fn release(&mut self, ctx: &mut Context, completion: Completion) {
         match completion {
             Completion::None => {}
@@ -174,7 +175,8 @@ impl Completions {
         }
     }
 
-    /// A message was delivered to the sessions of a slot's users that are known here.
+    /// After delivery to the known sessions of a Raft group's users, keeps the message incomplete
+    /// until the unknown sessions are closed.
     pub(super) fn await_endings(&mut self, ctx: &mut Context, job: &Job, part: &Part) {
         let Job { message, except, completion, .. } = job;
         if self.endings.awaited_by(part.slot).next().is_none() {
@@ -215,7 +217,7 @@ impl Completions {
         }
     }
 
-    /// A parcel has come; whether it is the next one of its shard.
+    /// Registers an incoming batch. Returns whether it is next in its sender's sequence.
     pub(super) fn take_in(
         &mut self,
         ctx: &mut Context,
@@ -237,7 +239,7 @@ impl Completions {
             }
             *incoming = fresh();
         }
-        // After a gap what is missing comes again, and this one after it.
+        // After a gap, the sender retransmits the missing batches and then this one.
         if number != incoming.next_number() {
             return false;
         }
@@ -256,7 +258,8 @@ impl Completions {
         self.parcels.get_mut(&from).map(|incoming| &mut incoming.members)
     }
 
-    /// Tells the senders of unfinished parcels that these have arrived, so that slow work is not retransmitted.
+    /// Confirms the arrival of unfinished batches to their senders, so that slow work is not
+    /// retransmitted.
     pub(super) fn send_keepalives(&mut self, ctx: &mut Context) {
         for (from, incoming) in &mut self.parcels {
             if !incoming.counts.is_empty() {
@@ -286,7 +289,8 @@ impl Completions {
         incoming.counts.get_mut(place)
     }
 
-    /// Who of those that `goes` names is to hear which of its parcels are done: all up to a number, and some later ones.
+    /// Takes the receipts owed to the selected shards. Each covers all batches up to a number, plus
+    /// individual later ones.
     pub(super) fn take_receipts(
         &mut self,
         goes: impl Fn(ShardAddr) -> bool,
@@ -302,31 +306,31 @@ impl Completions {
         receipts
     }
 
-    /// For so many parcels at most a receipt is owed; 0: for none.
+    /// An upper bound on the number of batches that need a receipt; 0 if none does.
     pub(super) fn owed_count(&self) -> usize {
         self.owed_count
     }
 
-    /// The rows of a slot are others now.
+    /// Drops the counts of a Raft group whose state has been replaced.
     pub(crate) fn forget_slot(&mut self, slot: SlotId) {
         self.entries.swap_remove(&slot);
         self.callers.retain(|(of, _), _| *of != slot);
     }
 
-    /// A node is there that may hold replicas. What was applied while this one was alone was delivered at
-    /// once, and nobody was told: new followers would deliver it again.
+    /// Schedules a report of the delivered index when a potential follower appears. Entries applied
+    /// in single-node mode were delivered without a report, so new followers would redeliver them.
     pub(crate) fn meet_followers(&mut self, slot: SlotId, applied: u64) {
         let undelivered = self.entries.entry(slot).or_default();
         undelivered.last = undelivered.last.max(applied);
     }
 
-    /// News for the followers of a slot: the index up to which everything is delivered, given that entries
-    /// up to `applied` are applied.
+    /// Returns the index up to which all entries are delivered, if it has advanced since the last
+    /// report to followers.
     pub(crate) fn news(&mut self, slot: SlotId, applied: u64) -> Option<u64> {
         self.entries.entry(slot).or_default().news(applied)
     }
 
-    /// The same, but only if followers would deliver something again that is delivered.
+    /// Like [`Self::report_delivered`], but only if followers would otherwise redeliver a message.
     pub(crate) fn news_if_untold(&mut self, slot: SlotId, applied: u64) -> Option<u64> {
         let undelivered = self.entries.get_mut(&slot)?;
         let is_untold = undelivered.entries.is_empty() && undelivered.told < undelivered.last;

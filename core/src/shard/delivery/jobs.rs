@@ -1,5 +1,6 @@
-//! Messages whose recipients' sessions this shard has to look up. Direct ones, for a few users, go at once and in order.
-//! Bulk ones are queued per channel, and the channels take turns. A channel's messages never overtake each other (G6).
+//! The queue of messages that need a session lookup on this shard. Direct messages, for a few
+//! users, are served immediately and in order. Bulk messages are queued per channel and served
+//! round-robin. A channel's messages never overtake each other (G6).
 
 use std::{collections::VecDeque, ops::Deref};
 
@@ -10,12 +11,12 @@ use crate::{
     shard::{flow::FairQueue, task::Completion},
 };
 
-/// Whom a message is for.
+/// The recipients of a job.
 #[derive(Debug)]
 pub(super) enum Recipients {
-    /// This shard leads all who get it.
+    /// The whole plan: this shard owns the presence of every recipient.
     Whole(Plan),
-    /// Those that this shard leads.
+    /// The subset whose presence this shard owns.
     Here(Parts),
 }
 
@@ -30,7 +31,7 @@ impl Deref for Recipients {
     }
 }
 
-/// A message on its way to users that this shard leads.
+/// A message to deliver to users whose presence this shard owns.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) message: SharedMessage,
@@ -47,7 +48,7 @@ impl Job {
         self.parts.get(self.part..).unwrap_or_default()
     }
 
-    /// Whether recipients of this slot are left.
+    /// Whether any remaining recipient is in this Raft group.
     pub(super) fn has_part(&self, slot: SlotId) -> bool {
         self.remaining().iter().any(|part| part.slot == slot)
     }
@@ -98,12 +99,12 @@ impl Jobs {
         self.bulk.push_front(job.message.channel.clone(), job);
     }
 
-    /// All of them; those of each channel in order.
+    /// Removes all jobs, preserving the order within each channel.
     pub(super) fn take(&mut self) -> VecDeque<Job> {
         self.bulk.take().chain(self.new.drain(..)).collect()
     }
 
-    /// These come before all others.
+    /// Inserts jobs ahead of all others.
     pub(super) fn put_first(&mut self, mut first: VecDeque<Job>) {
         first.append(&mut self.take());
         self.new = first;

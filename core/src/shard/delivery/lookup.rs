@@ -1,5 +1,5 @@
-//! From the users whose presence this shard owns to their sessions: a message becomes one push for each shard that has
-//! any of them.
+//! Session lookup on the presence owner: turns a message into one push for each shard that has a
+//! recipient's session.
 
 use std::sync::Arc;
 
@@ -21,11 +21,11 @@ use crate::{
     },
 };
 
-/// Recipients of direct messages that are served in one step, at most.
+/// The maximum number of direct-message recipients served per turn.
 pub(super) const RECIPIENTS_PER_STEP_MAX: usize = 8_192;
-/// Presence lookups for bulk messages in one step, approximately.
+/// The approximate number of presence lookups for bulk messages per turn.
 const LOOKUPS_PER_STEP: usize = 4_096;
-/// So many entries of an online index cost as much as one lookup, and a parcel as much as so many lookups.
+/// Relative costs of scanning an online index and of sending a batch, compared with one lookup.
 const LISTENERS_PER_LOOKUP: usize = 8;
 const LOOKUPS_PER_PARCEL: usize = 16;
 
@@ -75,7 +75,7 @@ impl Delivery {
         (self.targets, self.targets_away) = (here, away);
     }
 
-    /// Resolves the next bulk messages, the channels taking turns.
+    /// Resolves the next bulk messages, serving channels round-robin.
     pub(crate) fn deliver_bulk(&mut self, ctx: &mut Context, presence: &Presence) {
         let mut cost = 0;
         while cost < LOOKUPS_PER_STEP
@@ -139,7 +139,8 @@ impl Delivery {
         cost
     }
 
-    /// The sessions of a part's slot, if it can be served now. Otherwise the part is rerouted or held.
+    /// The presence table of a part's Raft group, if it can be served now. Otherwise the part is
+    /// rerouted or held.
     fn users_or_divert<'a>(
         &mut self,
         ctx: &mut Context,
@@ -169,7 +170,7 @@ impl Delivery {
         Some(users)
     }
 
-    /// Which of a large channel's members in one slot have a master session.
+    /// Finds the members of a large channel, within one Raft group, that have a master session.
     pub(crate) fn find_online(
         &mut self,
         ctx: &Context,

@@ -1,10 +1,10 @@
-//! What went by at sessions of shards that are away. Such a shard, if it is still the same when it
-//! comes back, hears which of its sessions missed something: they end, and their clients come again
-//! and read (G8). It may know nothing of it itself: a link can fail in one direction, and homes can
-//! move on while it is away.
+//! Tracks pushes missed by sessions on unreachable shards. If such a shard returns in the same
+//! incarnation, it is instructed to close those sessions, so that their clients reconnect and
+//! resync (G8). It may be unaware of the loss: a link can fail in one direction, and presence
+//! owners can change while it is unreachable.
 //!
-//! Whoever lets something go by tells all nodes that it reaches, at once: one of them may reach the
-//! shard, or will, when this node is gone. So no change of leader makes anybody doubt.
+//! Each miss is reported immediately to all reachable nodes, because one of them may reach the
+//! shard now or after this node has failed. A leader change therefore loses no record of a miss.
 
 use crate::{
     envelope::{Content, Envelope},
@@ -13,10 +13,11 @@ use crate::{
     shard::{context::Context, delivery::Delivery, task::Completion},
 };
 
-/// A shard in one life of its node.
+/// A shard and the incarnation of its node.
 pub(super) type Source = (ShardAddr, u64);
 
-/// What went by at one shard. Bounded by its sessions and the number of slots.
+/// The sessions of one shard that missed pushes. Bounded by the numbers of its sessions and of Raft
+/// groups.
 #[derive(Debug, Default)]
 pub(super) struct Missed {
     conns: Set<ConnId>,
@@ -24,7 +25,7 @@ pub(super) struct Missed {
 }
 
 impl Delivery {
-    /// Something for sessions of a shard that is away.
+    /// Records that a batch for sessions on an unreachable shard was dropped.
     pub(crate) fn miss_content(&mut self, ctx: &mut Context, at: ShardAddr, content: Content) {
         match content {
             Content::Push { conns, .. } => self.miss(ctx, at, conns.into_vec(), Vec::new()),
@@ -33,9 +34,9 @@ impl Delivery {
                 self.miss(ctx, at, vec![conn], Vec::new());
             }
             Content::EndSessions { conns, slots } => self.miss(ctx, at, conns, slots),
-            // Told again when its node is back.
+            // Sent again when the node reconnects.
             Content::Systems { .. } => {}
-            // What it acknowledges comes again.
+            // At worst, the device receives acknowledged command messages again.
             Content::DeviceNamed { .. } => {}
             Content::Deliver { .. }
             | Content::FanOut { .. }
@@ -47,7 +48,7 @@ impl Delivery {
         }
     }
 
-    /// Pushes go by at these connections, and at the users of these slots.
+    /// Handles pushes missed by these connections and by the users of these Raft groups.
     pub(crate) fn miss(
         &mut self,
         ctx: &mut Context,
@@ -67,8 +68,8 @@ impl Delivery {
         self.tell_others(ctx, source, &conns, &slots);
     }
 
-    /// Until the shard has ended them, whoever has a message delivered to users of these slots keeps it: the
-    /// next leader may know the sessions.
+    /// Instructs a shard to close sessions. Until it has, messages to users of these Raft groups
+    /// remain retained, because the next leader may know the sessions.
     fn end_sessions(
         &mut self,
         ctx: &mut Context,
@@ -84,7 +85,7 @@ impl Delivery {
         self.send_parcel(ctx, at, Content::EndSessions { conns, slots }, completion);
     }
 
-    /// Notes it, and gives back what was not known yet.
+    /// Records misses and returns those that are new.
     fn note_missed(
         &mut self,
         source: Source,
@@ -97,7 +98,7 @@ impl Delivery {
         (conns, slots)
     }
 
-    /// Another node may reach the shard.
+    /// Reports misses to all peers, since one of them may reach the shard.
     fn tell_others(
         &mut self,
         ctx: &mut Context,
@@ -133,7 +134,7 @@ impl Delivery {
         }
     }
 
-    /// A node can be told what went by elsewhere: it may reach those that this one does not.
+    /// Sends all recorded misses to a peer, which may reach shards that this node cannot.
     pub(crate) fn share_missed(&mut self, ctx: &mut Context, with: NodeId) {
         let missed = std::mem::take(&mut self.missed);
         for (source, Missed { conns, slots }) in &missed {
@@ -144,7 +145,7 @@ impl Delivery {
         self.missed = missed;
     }
 
-    /// Pushes went by at sessions that another node does not reach.
+    /// Handles a peer's report of pushes missed by sessions that it cannot reach.
     pub(crate) fn on_missed(
         &mut self,
         ctx: &mut Context,
@@ -154,7 +155,7 @@ impl Delivery {
     ) {
         match ctx.routing.peer(at.node) {
             Some(peer) if peer.up => {
-                // One that runs anew has no session of before.
+                // A restarted node has none of its earlier sessions.
                 if peer.incarnation == incarnation {
                     self.end_sessions(ctx, at, conns, slots);
                 }
@@ -165,7 +166,8 @@ impl Delivery {
         }
     }
 
-    /// The node is there, in this life.
+    /// Closes the sessions that missed pushes on a node that has reconnected in the same
+    /// incarnation.
     pub(crate) fn tell_missed(&mut self, ctx: &mut Context, node: NodeId, incarnation: u64) {
         let sources = self.missed.keys();
         let sources: Vec<Source> = sources.filter(|(at, _)| at.node == node).copied().collect();

@@ -1,16 +1,16 @@
 //! Delivery: from a stored message to the connections of its recipients.
 //!
 //! ```text
-//! channel's shard ──Deliver──► shards that lead the recipients ──Push──► shards of their sessions
+//! channel's shard ──Deliver──► recipients' presence owners ──Push──► shards of their sessions
 //!        ◄────────────Delivered────────────┘ ◄─────────────Delivered──────────┘
 //! ```
-//! Every hop keeps the order of a channel's messages, so that each connection gets them in seq
-//! order (G6). What another shard must take is a parcel (`parcels`): kept until it has reached the
-//! sessions, so that the loss of a leader or of a link loses nothing. Whoever keeps a parcel sends it again,
-//! or to the next leader. Each parcel is answered for whatever stands before it: two shards that send each
-//! other deliveries and pushes would else wait for each other for ever.
+//! Every hop preserves a channel's message order, so each connection receives messages in seq order
+//! (G6). Work for another shard travels as a delivery batch (`batches`). The sender retains it
+//! until it has reached the sessions, and retransmits or reroutes it after a link failure or leader
+//! change. Each batch is acknowledged independently of earlier ones; otherwise two shards
+//! exchanging deliveries and pushes would deadlock.
 //!
-//! On a node without peers only bulk parcels are numbered, because channel windows wait for them.
+//! On a node without peers only bulk batches are numbered, because channel windows wait for them.
 
 mod audience;
 mod completion;
@@ -56,7 +56,7 @@ use crate::{
 /// Direct messages that may be queued; with more, the shard stops proposing.
 const JOBS_MAX: usize = 65_536;
 
-/// Everything on its way to sessions. Never knows how it was stored.
+/// All in-flight deliveries. Independent of how messages are stored.
 #[derive(Debug, Default)]
 pub(crate) struct Delivery {
     /// Messages for users that this shard leads.
@@ -64,33 +64,33 @@ pub(crate) struct Delivery {
     audiences: Audiences,
     /// Messages for many connections of this shard.
     pushes: FairQueue<ChannelId, Push>,
-    /// Those of them that no window waits for.
+    /// The number of queued pushes that no window waits for.
     untracked_pushes: usize,
-    /// How many more recipients of messages for a few users may be served in this step.
+    /// The remaining budget of direct-message recipients in this turn.
     recipients_left: usize,
-    /// Of slots whose users' sessions are not all known yet.
+    /// Jobs for Raft groups whose presence is not complete yet.
     held: Map<SlotId, VecDeque<Job>>,
-    /// Kept to be used again: connections of this shard and of others, and recipients by their homes.
+    /// Reusable buffers: local connections, remote connections, and recipients by presence owner.
     targets: Vec<ConnId>,
     targets_away: Map<ShardAddr, Conns>,
     parts_away: Vec<(ShardAddr, Parts)>,
     pub(crate) completions: Completions,
-    /// When the receipts that this shard owes go at the latest.
+    /// The deadline for sending pending receipts.
     receipts_due_ms: Option<u64>,
-    /// Parcels by the shard that is to take them.
+    /// Delivery batches by destination shard.
     outgoing: Map<ShardAddr, Outgoing>,
-    /// For users whose slot has no leader that is known.
+    /// Deliveries to Raft groups with no known leader.
     unrouted: Map<SlotId, Line>,
-    /// Up to which epoch parcels for this slot are given back to whom.
+    /// By Raft group and sender: the epoch up to which batches are returned.
     refused: Map<(SlotId, ShardAddr), Epoch>,
-    /// What went by at shards that are away.
+    /// Sessions on unreachable shards that have missed pushes.
     missed: Map<Source, Missed>,
-    /// Parcels that are not taken, and what is not routed.
+    /// The number of unacknowledged batches plus unrouted deliveries.
     count: usize,
     unrouted_count: usize,
-    /// Bytes of retained parcels, except bulk ones, which channel windows limit.
+    /// Bytes of retained batches, except bulk ones, which channel windows limit.
     direct_size: usize,
-    /// Bytes of parcels that wait for an unreachable node outside their channel windows.
+    /// Bytes of batches that wait for an unreachable node outside their channel windows.
     stalled_size: usize,
 }
 
@@ -99,7 +99,7 @@ impl Delivery {
         self.recipients_left = lookup::RECIPIENTS_PER_STEP_MAX;
     }
 
-    /// Whether so much is on its way that senders must wait.
+    /// Whether the backlog is large enough to apply backpressure to senders.
     pub(crate) fn is_overloaded(&self, ctx: &Context) -> bool {
         self.jobs.direct_count() + self.untracked_pushes > JOBS_MAX
             || self.direct_size > ctx.settings.budget.limit(Queue::Delivery) / 2
@@ -123,23 +123,25 @@ impl Delivery {
         self.jobs.len() > 0
     }
 
-    /// Messages for users that this shard leads, and parcels.
+    /// The numbers of queued local deliveries and of retained batches.
     pub(crate) fn counts(&self) -> (usize, usize) {
         (self.jobs.len() + self.pushes.len(), self.count)
     }
 
-    /// Parcels that wait to be taken. What has no leader is not among them: a slot without one harms no
-    /// other.
+    /// The number of unacknowledged batches. Unrouted deliveries are excluded, so that a leaderless
+    /// Raft group does not affect the others.
     pub(crate) fn moving_count(&self) -> usize {
         self.count - self.unrouted_count
     }
 
-    /// Whether recipients of this slot wait for a leader: nothing overtakes them.
+    /// Whether deliveries to this Raft group are waiting for a leader. Later ones must not overtake
+    /// them.
     fn has_unrouted(&self, slot: SlotId) -> bool {
         !self.unrouted.is_empty() && self.unrouted.contains_key(&slot)
     }
 
-    /// A message was stored (or may go without): to its recipients; `None`: those that its channel has.
+    /// Delivers a stored or transient message to `recipients`, or to its channel's recipients if
+    /// that is `None`.
     pub(crate) fn deliver(
         &mut self,
         ctx: &mut Context,
@@ -179,7 +181,8 @@ impl Delivery {
                     None if is_pair(message.channel.kind) => {
                         Part::plan(pair_of(&message.channel.id), slots)
                     }
-                    // Applied while another led, and out of memory since.
+                    // The message was applied as a follower, and its channel has since been
+                    // evicted.
                     None => {
                         let base = message.channel.clone();
                         let fan_out = FanOut { message, base, except, completion };
@@ -194,7 +197,8 @@ impl Delivery {
         self.deliver_plan(ctx, &message, &plan, (except, completion));
     }
 
-    /// To the recipients of a channel that may not be in memory: the base of a command's, or its own.
+    /// Delivers to the recipients of a channel that may need loading: the message's own, or a
+    /// command message's base channel.
     pub(crate) fn fan_out(&mut self, ctx: &mut Context, store: &mut Store, fan_out: FanOut) {
         let FanOut { message, base, except, completion } = fan_out;
         let slots = ctx.settings.slot_count;
@@ -220,7 +224,8 @@ impl Delivery {
         }
     }
 
-    /// Delivers to all of a plan; most often, on a node without peers, this shard leads all of them.
+    /// Delivers to all recipients in a plan, with a fast path if this shard owns them all, as is
+    /// common on a single node.
     fn deliver_plan(
         &mut self,
         ctx: &mut Context,
@@ -240,7 +245,8 @@ impl Delivery {
         }
     }
 
-    /// A message for uids that this shard should lead. Whoever logs in while many are served reads it.
+    /// Queues a message for users whose presence this shard should own. Sessions that start during
+    /// a bulk delivery get the message by syncing.
     fn add_job(
         &mut self,
         ctx: &Context,
@@ -254,18 +260,17 @@ impl Delivery {
         self.jobs.push(Job { message, parts, part: 0, is_bulk, except, completion });
     }
 
-    // ---- a slot's sessions become known, or another leads it ----
+    // ---- presence and leadership changes ----
 
-    /// What waited for a slot's sessions goes on, before anything that came later.
+    /// Resumes the jobs that waited for a Raft group's presence, ahead of all later jobs.
     pub(crate) fn release_held(&mut self, slot: SlotId) {
         if let Some(held) = self.held.swap_remove(&slot) {
             self.jobs.put_first(held);
         }
     }
 
-    /// This shard does not lead the slot, or another node does with a higher term, of which the
-    /// replica here has not heard yet: what waited goes another way, before anything that comes
-    /// later.
+    /// Reroutes a Raft group's queued deliveries, ahead of any later ones. Called when this shard
+    /// steps down, or learns of a leader with a higher term before its replica does.
     pub(crate) fn leave_slot(&mut self, ctx: &mut Context, slot: SlotId) {
         self.audiences.forget_slot(slot);
         self.take_back_pushes(ctx, slot);
@@ -285,7 +290,7 @@ impl Delivery {
         }
     }
 
-    /// Another shard leads the recipients of this slot: gives back the rest.
+    /// Reroutes a job's recipients in the given Raft group, and returns the rest of the job.
     fn turn_away(&mut self, ctx: &mut Context, mut job: Job, slot: SlotId) -> Job {
         let left = job.remaining().iter();
         let (away, rest): (Parts, Parts) = left.cloned().partition(|part| part.slot == slot);
@@ -297,9 +302,10 @@ impl Delivery {
         job
     }
 
-    // ---- parcels of other shards ----
+    // ---- incoming batches ----
 
-    /// A parcel has come. Gives what is to be done with it, if it is the next one; then it is released.
+    /// Accepts a batch if it is next in sequence. The caller must process the content and then
+    /// release the completion.
     pub(crate) fn take_parcel(
         &mut self,
         ctx: &mut Context,
@@ -362,7 +368,7 @@ impl Delivery {
         None
     }
 
-    /// A message for users that this shard should lead.
+    /// Handles a message for users whose presence this shard should own.
     pub(crate) fn on_deliver(
         &mut self,
         ctx: &mut Context,
@@ -383,7 +389,7 @@ impl Delivery {
         }
     }
 
-    /// A message for the members of a channel that this shard should lead.
+    /// Handles a message for the members of a channel that this shard should lead.
     pub(crate) fn on_fan_out(&mut self, ctx: &mut Context, store: &mut Store, fan_out: FanOut) {
         let slot = fan_out.base.slot(ctx.settings.slot_count);
         match fan_out.completion {
@@ -405,7 +411,7 @@ impl Delivery {
     }
 }
 
-/// A back end was told a success, and the message has no receiver: the log says what may be missing.
+/// Logs the likely cause when a send was reported as successful but has no recipients.
 fn hint_at_nobody(ctx: &mut Context, message: &SharedMessage) {
     let channel = &message.channel;
     if matches!(channel.kind, kind::LIVE | kind::TEMP) || message.is_event() {

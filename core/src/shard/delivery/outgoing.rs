@@ -1,8 +1,9 @@
-//! The ordered stream of parcels to one shard, with its credit window.
+//! The ordered stream of delivery batches to one shard, with its credit window.
 //!
-//! A parcel is retained until the receiver has completed it, but occupies the window only until it is received: two
-//! shards whose deliveries wait for each other's pushes would otherwise deadlock. While the window is full, session
-//! control goes first and channels take turns. Retransmissions pass through the same queue and window.
+//! A batch is retained until the receiver has completed it, but occupies the window only until it
+//! is received: two shards whose deliveries wait for each other's pushes would otherwise deadlock.
+//! While the window is full, session control has priority and channels are served round-robin.
+//! Retransmissions pass through the same queue and window.
 
 use std::collections::VecDeque;
 
@@ -31,12 +32,12 @@ pub(super) fn window_of(settings: &Settings) -> usize {
 pub(super) struct Outgoing {
     to: ShardAddr,
     pub(super) epoch: u32,
-    /// The number of the first parcel of this epoch, and of the first in `sent`.
+    /// The numbers of the first batch of this epoch and of the first in `sent`.
     begin: u64,
     first: u64,
     /// `None`: completed, rerouted, or never retransmitted.
     sent: VecDeque<Option<Kept>>,
-    /// The sizes of the latest parcels, which have not been credited yet, and their sum.
+    /// The sizes of the latest batches, which have not been credited yet, and their sum.
     in_flight: VecDeque<usize>,
     in_flight_size: usize,
     /// Not yet sent in this epoch.
@@ -125,7 +126,8 @@ impl Outgoing {
         }
     }
 
-    /// The form in which the receiver gets a parcel. `None`: the member deltas it needs have filled the window.
+    /// Converts a batch to the form that the receiver supports. `None`: the member deltas it needs
+    /// have filled the window.
     fn encode(&mut self, ctx: &mut Context, content: Content) -> Option<Content> {
         if self.is_local(ctx) {
             return Some(content);
@@ -198,7 +200,7 @@ impl Outgoing {
         }
     }
 
-    /// The parcels up to this number have been received. Numbers of earlier epochs have no effect.
+    /// The batches up to this number have been received. Numbers of earlier epochs have no effect.
     pub(super) fn on_credit(&mut self, ctx: &mut Context, number: u64) {
         let after = self.next_number().wrapping_sub(number).wrapping_sub(1);
         let credited =
@@ -210,7 +212,7 @@ impl Outgoing {
         }
     }
 
-    /// Removes the completed parcels: all up to `number`, and the `later` ones.
+    /// Removes the completed batches: all up to `number`, and the `later` ones.
     pub(super) fn complete(&mut self, ctx: &mut Context, number: u64, later: &[u64]) -> Vec<Kept> {
         let (first, len) = (self.first, self.sent.len());
         let place =
@@ -239,7 +241,8 @@ impl Outgoing {
         completed
     }
 
-    /// Visits every retained parcel, those of one channel in order, and removes those for which `visit` is true.
+    /// Visits every retained batch, in order within each channel, and removes those for which
+    /// `visit` is true.
     pub(super) fn extract(&mut self, mut visit: impl FnMut(&mut Kept) -> bool) -> Vec<Kept> {
         let sent = self.sent.iter_mut();
         let mut removed: Vec<Kept> = sent.filter_map(|kept| kept.take_if(&mut visit)).collect();
@@ -271,7 +274,7 @@ impl Outgoing {
     }
 }
 
-/// A parcel that is sent late is not for sessions that have started in the meantime.
+/// Makes a delayed batch skip the sessions that have started in the meantime.
 fn delayed(mut kept: Kept) -> Kept {
     if let Content::Deliver { except, .. } | Content::FanOut { except, .. } = &mut kept.content {
         *except = again(*except, kept.kept_ms);

@@ -1,4 +1,4 @@
-//! Parcels: what another shard must take in order, kept until it has reached the sessions.
+//! Delivery batches: ordered work for another shard, retained until it has reached the sessions.
 
 use super::{
     Delivery,
@@ -20,15 +20,16 @@ use crate::{
     },
 };
 
-/// A parcel that is not taken yet.
+/// A batch that has not been acknowledged yet.
 #[derive(Debug)]
 pub(super) struct Kept {
     pub(super) content: Content,
     pub(super) completion: Completion,
-    /// For a push that this shard made of its own entry: for whom. If their home moves before it
-    /// is taken, the next home must have it before anything that comes later.
+    /// The recipients of a push that originates from this shard's own entry. If their presence
+    /// owner changes before the push is acknowledged, the new owner must get the message ahead of
+    /// later ones.
     pub(super) of: Option<(Parts, Except)>,
-    /// When it was to be delivered first, by `Now::clock_ms`.
+    /// The time of the first delivery attempt (`Now::clock_ms`).
     pub(super) kept_ms: i64,
     /// Its part of [`Delivery::direct_size`].
     size: usize,
@@ -36,8 +37,8 @@ pub(super) struct Kept {
     pub(super) stalled_size: usize,
 }
 
-/// For whom something is that is delivered late, again, or by the next home: sessions that came
-/// since may have got newer ones already (G6).
+/// Excludes newer sessions from a delayed, repeated or rerouted delivery, because they may already
+/// have received later messages (G6).
 pub(crate) fn again(except: Except, kept_ms: i64) -> Except {
     match except {
         Except::None => Except::Since { ms: kept_ms, sender: None },
@@ -46,7 +47,8 @@ pub(crate) fn again(except: Except, kept_ms: i64) -> Except {
     }
 }
 
-/// Whether a channel's window waits for this parcel. Its completion is reported at once, also within a node.
+/// Whether a channel's window waits for this batch. Its completion is reported immediately, even
+/// within a node.
 pub(super) fn is_bulk(ctx: &Context, content: &Content) -> bool {
     match content {
         Content::Deliver { message, parts, .. } => {
@@ -68,13 +70,14 @@ pub(super) fn is_bulk(ctx: &Context, content: &Content) -> bool {
     }
 }
 
-/// Whether a parcel follows the leader of a slot. The others are for one shard, and are dropped with its node.
+/// Whether a batch follows the leader of a Raft group. Other batches are for one shard, and are
+/// dropped with its node.
 fn follows_leader(content: &Content) -> bool {
     matches!(content, Content::Deliver { .. } | Content::FanOut { .. })
 }
 
 impl Delivery {
-    /// Delivers to the homes of uids, grouped by slot.
+    /// Sends a message to the presence owners of its recipients, which are grouped by Raft group.
     pub(crate) fn deliver_parts(
         &mut self,
         ctx: &mut Context,
@@ -108,7 +111,7 @@ impl Delivery {
         self.parts_away = away;
     }
 
-    /// Has a command message delivered to the recipients of its base channel.
+    /// Delivers a command message to the recipients of its base channel.
     pub(crate) fn deliver_to_base(
         &mut self,
         ctx: &mut Context,
@@ -132,7 +135,7 @@ impl Delivery {
         }
     }
 
-    /// Sends a parcel to another shard.
+    /// Sends a batch to another shard.
     pub(crate) fn send_parcel(
         &mut self,
         ctx: &mut Context,
@@ -167,7 +170,8 @@ impl Delivery {
         let of_session = !follows_leader(&content);
         let own = to.node == ctx.settings.node;
         let is_bulk = is_bulk(ctx, &content);
-        // A ring loses nothing, but a caller who is answered may be back at that shard before the parcel is taken.
+        // Rings are lossless, but after its reply a caller could reach that shard before the batch
+        // is processed.
         let is_awaited =
             is_bulk || (matches!(completion, Completion::Callers(..)) && to != ctx.me());
         let would_overtake = || self.outgoing.get(&to).is_some_and(Outgoing::has_unsent);
@@ -194,7 +198,7 @@ impl Delivery {
         outgoing.push(ctx, kept);
     }
 
-    /// A parcel is no longer retained.
+    /// Accounts for a batch that is no longer retained.
     pub(super) fn release_parcel(&mut self, ctx: &mut Context, kept: &Kept) {
         self.count -= 1;
         self.direct_size -= kept.size;
@@ -202,7 +206,7 @@ impl Delivery {
         self.completions.release(ctx, kept.completion);
     }
 
-    /// Sends what is due.
+    /// Retransmits the batches whose retry is due.
     pub(crate) fn send_due_parcels(&mut self, ctx: &mut Context) {
         let now = ctx.now.mono_ms;
         let (mut due, mut next_ms) = (Vec::new(), WHEN_TOLD);
@@ -220,7 +224,7 @@ impl Delivery {
         self.send_due_unrouted(ctx);
     }
 
-    /// The links to a node are new: everything for it goes out again.
+    /// Retransmits all batches for a node after its links are re-established.
     pub(crate) fn repeat_parcels(&mut self, ctx: &mut Context, node: NodeId) {
         let targets: Vec<ShardAddr> = self.outgoing.keys().copied().collect();
         for target in targets.into_iter().filter(|target| target.node == node) {
@@ -228,7 +232,7 @@ impl Delivery {
         }
     }
 
-    /// Everything for a shard goes out again, under the next epoch and with new numbers.
+    /// Retransmits all batches for a shard, in a new epoch and with new numbers.
     pub(crate) fn repeat_parcels_to(&mut self, ctx: &mut Context, to: ShardAddr) {
         match self.outgoing.get_mut(&to) {
             Some(outgoing) if ctx.routing.is_up(to.node) => outgoing.restart(ctx),
@@ -237,7 +241,7 @@ impl Delivery {
         }
     }
 
-    /// The links to a node are down.
+    /// Pauses the streams to a node whose links are down.
     pub(crate) fn stop_parcels(&mut self, ctx: &mut Context, node: NodeId) {
         for (to, outgoing) in &mut self.outgoing {
             if to.node == node {
@@ -250,7 +254,7 @@ impl Delivery {
         }
     }
 
-    /// A node is gone, and what was on its way to its sessions; it is given back.
+    /// Removes and returns the batches addressed to the sessions of a lost node.
     pub(crate) fn drop_session_parcels(
         &mut self,
         ctx: &mut Context,
@@ -268,14 +272,16 @@ impl Delivery {
         dropped.into_iter().map(give_back).collect()
     }
 
-    /// A node belongs to the cluster no more, and nothing is on its way to it.
+    /// Drops all state for a node that was removed from the cluster. Nothing may be in flight to
+    /// it.
     pub(crate) fn forget_node(&mut self, node: NodeId) {
         self.outgoing.retain(|to, _| to.node != node);
         self.completions.forget_node(node);
         self.missed.retain(|(at, _), _| at.node != node);
     }
 
-    /// A node has come back, maybe with other shards: what goes to homes finds its way anew.
+    /// Reroutes the batches for presence owners on a node that has died or restarted, possibly with
+    /// a different shard count.
     pub(crate) fn redirect_parcels(&mut self, ctx: &mut Context, node: NodeId) {
         for slot in (0..ctx.settings.slot_count).map(SlotId) {
             let targets: Vec<ShardAddr> = self.outgoing.keys().copied().collect();
@@ -285,7 +291,8 @@ impl Delivery {
         }
     }
 
-    /// Parcels up to this one have reached their sessions.
+    /// Handles a receipt: the batches up to `number`, and the `later` ones, have reached their
+    /// sessions.
     pub(crate) fn on_delivered(
         &mut self,
         ctx: &mut Context,
@@ -300,7 +307,7 @@ impl Delivery {
         }
     }
 
-    /// Parcels up to this one have been received.
+    /// Handles credit: the batches up to `number` have been received.
     pub(crate) fn on_credit(&mut self, ctx: &mut Context, by: ShardAddr, number: u64) {
         if let Some(outgoing) = self.outgoing.get_mut(&by) {
             outgoing.on_credit(ctx, number);

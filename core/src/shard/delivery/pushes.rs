@@ -11,13 +11,13 @@ use crate::{
     shard::{context::Context, flow::WRITE_BATCH, session::Sessions, task::Completion},
 };
 
-/// The work of one step: a RECV counts 1 plus 1 per KiB, and a socket write [`WRITE_COST`]. It stays well below a
-/// millisecond, because an unrelated send needs several steps.
+/// The work of one turn: a RECV counts 1 plus 1 per KiB, and a socket write [`WRITE_COST`]. It
+/// stays well below a millisecond, because an unrelated send needs several turns.
 const STEP_COST: usize = 256;
 const WRITE_COST: usize = 4;
 /// A batch takes no further message once it costs this much per connection.
 const BATCH_COST_MAX: usize = 64;
-/// How far into a channel's queue a batch is gathered.
+/// How far a channel's queue is searched to form a batch.
 const LOOKAHEAD: usize = 1_024;
 
 /// A message for connections of this shard.

@@ -1,5 +1,5 @@
-//! When a shard says that parcels have done their work. No client waits for the receipt of a message, and alone it would wake
-//! another shard: so it goes with the next envelope for that one.
+//! Delayed receipts for completed batches. No client waits for a message's receipt, and sending it
+//! separately would wake another shard, so it is piggybacked on the next envelope to that shard.
 
 use super::Delivery;
 use crate::{
@@ -9,15 +9,16 @@ use crate::{
     shard::context::Context,
 };
 
-/// A receipt waits so long for company, at each hop. Meanwhile a new leader would deliver its message again, and the node that
-/// sent it does not stop.
+/// The longest delay of a receipt at each hop. Until it arrives, a new leader would redeliver the
+/// message and the sending node cannot shut down.
 const WAIT_MS: u64 = 100;
-/// With more parcels done all receipts go: a session must still know what is delivered again, and remembers 256 channels or
-/// messages without a seq. They go with more effects in a step, too, beside which they cost little.
+/// All receipts are flushed once more batches than this have completed: a session must still
+/// recognize redeliveries, and tracks only 256 channels or messages without a seq. They are also
+/// flushed when a turn has more effects than this, since they then add little cost.
 const FEW: usize = 32;
 
 impl Delivery {
-    /// Ends a step: tells other shards which of their parcels have done their work.
+    /// At the end of a turn, sends the receipts that are due or can be piggybacked.
     pub(crate) fn send_receipts(&mut self, ctx: &mut Context) {
         let (by, now_ms) = (ctx.me(), ctx.now.mono_ms);
         let due_ms = self.receipts_due_ms.unwrap_or(now_ms + WAIT_MS);
@@ -31,13 +32,13 @@ impl Delivery {
         self.receipts_due_ms = (self.completions.owed_count() > 0).then_some(due_ms);
     }
 
-    /// When receipts go alone.
+    /// The deadline at which receipts are sent without piggybacking.
     pub(crate) fn receipts_due_ms(&self) -> Option<u64> {
         self.receipts_due_ms
     }
 }
 
-/// Whether this step sends a shard something.
+/// Whether this turn already sends an envelope to `shard`.
 fn gets_envelope(ctx: &Context, shard: ShardAddr) -> bool {
     ctx.out.effects.iter().any(|effect| {
         if let Effect::Forward { to, place, .. } = effect {
@@ -66,7 +67,7 @@ mod tests {
 
     const SENDER: ShardAddr = ShardAddr { node: NodeId(77), shard: ShardId(1) };
 
-    /// A shard that has done what a parcel was for.
+    /// A shard that has completed one batch.
     fn after(content: Content) -> (Context, Delivery) {
         let mut ctx = Context::new(ShardId(0), Arc::new(Settings::default()), [0; 32]);
         let mut delivery = Delivery::default();
@@ -89,7 +90,7 @@ mod tests {
         }
     }
 
-    /// Ends a step. Whether the receipt went.
+    /// Ends a turn and returns whether a receipt was sent.
     fn goes(ctx: &mut Context, delivery: &mut Delivery) -> bool {
         delivery.send_receipts(ctx);
         std::mem::take(&mut ctx.out.effects).iter().any(|effect| {
@@ -119,7 +120,7 @@ mod tests {
         assert!(goes(&mut ctx, &mut delivery));
     }
 
-    /// Each step is small, and time stands still.
+    /// Each turn is small, and the clock does not advance.
     #[test]
     fn receipts_go_before_sessions_forget_what_would_come_again() {
         let (mut ctx, mut delivery) = after(push());

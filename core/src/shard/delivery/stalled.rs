@@ -33,7 +33,8 @@ impl Completions {
 }
 
 impl Kept {
-    /// Takes a parcel out of its channel's window, unless `total`, the bytes of such parcels, exceeds the budget.
+    /// Takes a batch out of its channel's window, unless `total`, the bytes of such batches,
+    /// exceeds the budget.
     pub(super) fn stall(
         &mut self,
         ctx: &mut Context,
@@ -56,7 +57,7 @@ impl Kept {
 }
 
 impl Delivery {
-    /// The receiver of a parcel waits for an unreachable node.
+    /// Handles a report that the receiver of a batch is waiting for an unreachable node.
     pub(crate) fn on_stalled(&mut self, ctx: &mut Context, by: ShardAddr, number: u64) {
         if let Some(kept) = self.outgoing.get_mut(&by).and_then(|outgoing| outgoing.find(number)) {
             kept.stall(ctx, &mut self.completions, &mut self.stalled_size);

@@ -1,5 +1,5 @@
-//! Deliveries to slots that another shard leads, or nobody: they are taken back, wait, and go to the next
-//! leader before anything that comes later.
+//! Deliveries to Raft groups whose leader has changed or is unknown. They are reclaimed, queued,
+//! and sent to the next leader ahead of any later delivery.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -19,15 +19,16 @@ use crate::{
     },
 };
 
-/// What may wait for the home of one slot: messages, and bytes.
+/// Queue limits per Raft group, in messages and in bytes.
 const COUNT_MAX: usize = 8_192;
 const SIZE_MAX: usize = 8 << 20;
-/// A full line applies backpressure for as long as a failover may take, before its sessions are closed.
+/// A full queue applies backpressure for as long as a failover may take, before its sessions are
+/// closed.
 const FAILOVER_MS: u64 = 5_000;
-/// Small chats have no window, so they can keep a full line growing meanwhile.
+/// Small chats have no window, so they can keep a full queue growing meanwhile.
 const FAILOVER_COUNT_MAX: usize = 8 * COUNT_MAX;
 
-/// Recipients whose home is not known, or a fan-out whose base channel's slot has no leader.
+/// A delivery whose presence owner is unknown, or a fan-out whose base channel has no leader.
 #[derive(Debug)]
 struct Unrouted {
     message: SharedMessage,
@@ -43,7 +44,7 @@ pub(super) enum To {
     Base(ChannelId),
 }
 
-/// What waits for the home of one slot, in order.
+/// The deliveries waiting for one Raft group's leader, in order.
 #[derive(Debug, Default)]
 pub(super) struct Line {
     queue: VecDeque<Unrouted>,
@@ -51,7 +52,7 @@ pub(super) struct Line {
 }
 
 impl To {
-    /// Bytes that it takes beside the one before it.
+    /// The size in bytes, excluding memory shared with the preceding target.
     fn size(&self, before: Option<&Self>) -> usize {
         match (self, before) {
             (Self::Uids(Uids::List(uids)), Some(Self::Uids(Uids::List(same))))
@@ -78,7 +79,8 @@ impl Line {
         self.queue.len() > COUNT_MAX || self.size > SIZE_MAX
     }
 
-    /// Whether the first has waited too long, or the line exceeds its limit by more than `overdraft` bytes.
+    /// Whether the oldest delivery has timed out, or the queue exceeds its limit by more than
+    /// `overdraft` bytes.
     fn is_given_up(&self, now_ms: u64, overdraft: usize) -> bool {
         let timeout_ms = if self.is_full() { FAILOVER_MS } else { KEPT_MS };
         self.size.saturating_sub(SIZE_MAX) > overdraft
@@ -92,7 +94,7 @@ impl Line {
 }
 
 impl Delivery {
-    /// This shard does not lead the slot of these uids, or of this base channel: another way for them.
+    /// Reroutes a delivery whose target Raft group this shard does not lead.
     pub(super) fn not_here(
         &mut self,
         ctx: &mut Context,
@@ -124,7 +126,7 @@ impl Delivery {
         ctx.send_to(from, Envelope::NotHome { by, epoch, number, slots });
     }
 
-    /// Uids of these slots have their home elsewhere: with all that stands behind them.
+    /// Handles a returned batch: reroutes it and all later deliveries to these Raft groups.
     pub(crate) fn on_not_home(
         &mut self,
         ctx: &mut Context,
@@ -150,7 +152,7 @@ impl Delivery {
         }
     }
 
-    /// The slot has another leader: what others have not taken goes to the new one.
+    /// After a leader change, reclaims a Raft group's unacknowledged batches for the new leader.
     pub(crate) fn take_back_parcels(&mut self, ctx: &mut Context, slot: SlotId) {
         let home = ctx.routing.shard_of(slot);
         let targets: Vec<ShardAddr> = self.outgoing.keys().copied().collect();
@@ -206,8 +208,8 @@ impl Delivery {
         }
     }
 
-    /// This shard is no home of the slot any more: what it has pushed for its own entries and nobody has taken, and
-    /// what went by at sessions, goes to the next home too, before anything that comes later.
+    /// Called when this shard loses presence ownership. Unacknowledged or missed pushes from its
+    /// own entries also go to the next owner, ahead of any later delivery.
     pub(crate) fn take_back_pushes(&mut self, ctx: &mut Context, slot: SlotId) {
         let mut taken = Vec::new();
         for outgoing in self.outgoing.values_mut() {
@@ -230,7 +232,8 @@ impl Delivery {
                 (one.message.clone(), one.part.uids.clone(), one.except, one.completion)
             }),
         );
-        // Several shards may have parts of one message: each channel's go in the order of seqs.
+        // One message may have been pushed to several shards. Restore seq order within each
+        // channel.
         taken.sort_by_key(|(message, ..)| (message.seq, message.id));
         taken.dedup_by(|a, b| Arc::ptr_eq(&a.0, &b.0) && a.1 == b.1);
         for (message, uids, except, completion) in taken {
@@ -250,7 +253,8 @@ impl Delivery {
         except: Except,
         completion: Completion,
     ) {
-        // A slot without a leader must not close the window of every channel that has a member in it.
+        // A leaderless Raft group must not close the window of every channel that has a member in
+        // it.
         let completion = if self.unrouted.get(&slot).is_some_and(Line::is_full) {
             completion
         } else {
@@ -266,7 +270,8 @@ impl Delivery {
         ctx.routing.due_at(ctx.now.mono_ms + RETRY_MS);
     }
 
-    /// What is too much, or has waited too long. Sessions that it was for must come again and read.
+    /// Drops a queue that has overflowed or timed out. The affected sessions are closed, so that
+    /// their clients resync.
     fn give_up_unrouted(&mut self, ctx: &mut Context, slot: SlotId) {
         let overdraft = ctx.settings.budget.limit(Queue::Delivery);
         if !self
@@ -289,7 +294,7 @@ impl Delivery {
         }
     }
 
-    /// Looks for homes of what has none.
+    /// Retries all unrouted deliveries.
     pub(super) fn send_due_unrouted(&mut self, ctx: &mut Context) {
         let slots: Vec<SlotId> = self.unrouted.keys().copied().collect();
         for slot in slots {
@@ -301,7 +306,7 @@ impl Delivery {
         }
     }
 
-    /// The slot's leader may be known now.
+    /// Sends a Raft group's unrouted deliveries, if its leader is now known.
     pub(crate) fn send_unrouted(&mut self, ctx: &mut Context, slot: SlotId) {
         if ctx.routing.living_shard_of(slot).is_none() {
             return;

@@ -1,5 +1,6 @@
-//! Messages that go by at sessions of which this home of their users has not heard. Other shards are told to end
-//! these. Until they have, such a message is not delivered: whoever leads the users next may know the sessions.
+//! Messages missed by sessions that this presence owner does not know. Their shards are instructed
+//! to close them. Until then, such a message counts as undelivered, because the next owner may know
+//! the sessions.
 
 use crate::{
     envelope::{Except, Part},
@@ -9,10 +10,11 @@ use crate::{
     shard::task::Completion,
 };
 
-/// Messages that wait for one other shard. It answers within seconds, or counts as dead.
+/// The maximum number of messages waiting for one shard, which responds within seconds or is
+/// declared dead.
 const COUNT_MAX: usize = 16_384;
 
-/// A message that was delivered to all sessions that are known.
+/// A message that was delivered to all known sessions.
 #[derive(Debug)]
 pub(super) struct WentBy {
     pub(super) message: SharedMessage,
@@ -21,14 +23,14 @@ pub(super) struct WentBy {
     pub(super) completion: Completion,
 }
 
-/// Other shards that have yet to end sessions, each with a number of its own.
+/// In-flight requests to close sessions on other shards, by number.
 #[derive(Debug, Default)]
 pub(super) struct Endings {
     under_way: Map<u64, Ending>,
     last: u64,
 }
 
-/// One shard has sessions of these slots' users that are not known here.
+/// A request that one shard close the sessions of users in these Raft groups.
 #[derive(Debug)]
 struct Ending {
     at: ShardAddr,
@@ -37,7 +39,7 @@ struct Ending {
 }
 
 impl Endings {
-    /// Another shard is told to end the sessions of these slots' users.
+    /// Registers a request that shard `at` close the sessions of users in these Raft groups.
     pub(super) fn begin(&mut self, at: ShardAddr, slots: Vec<SlotId>) -> Completion {
         // It completes these in order, so a message needs to wait only for the latest.
         for earlier in self.under_way.values_mut().filter(|earlier| earlier.at == at) {
@@ -48,7 +50,7 @@ impl Endings {
         Completion::Ended(self.last)
     }
 
-    /// For which of them a message to users of this slot has to wait.
+    /// The wait lists that a message to users in this Raft group must join.
     pub(super) fn awaited_by(&mut self, slot: SlotId) -> impl Iterator<Item = &mut Vec<WentBy>> {
         let awaited = self
             .under_way
@@ -57,12 +59,12 @@ impl Endings {
         awaited.map(|ending| &mut ending.went_by)
     }
 
-    /// The sessions have ended, or nobody reaches them.
+    /// Completes a request: the sessions are closed or unreachable.
     pub(super) fn end(&mut self, number: u64) -> Vec<WentBy> {
         self.under_way.swap_remove(&number).map(|ending| ending.went_by).unwrap_or_default()
     }
 
-    /// Entries of this shard whose messages went by at users of a slot that another shard leads now.
+    /// Takes this shard's own messages for users in a Raft group that another shard now leads.
     pub(super) fn take_entries(&mut self, slot: SlotId) -> Vec<WentBy> {
         let is_taken = |one: &mut WentBy| one.part.slot == slot && one.completion.is_own_message();
         let went_by = self.under_way.values_mut().map(|ending| &mut ending.went_by);

@@ -20,12 +20,12 @@ use crate::{
 
 /// The delivery backlog that a saturated channel settles at.
 const BACKLOG_MS: u64 = 500;
-/// A message takes one unit of the window, plus one for each so many bytes of payload.
+/// A message takes one unit of the window, plus one per this many bytes of payload.
 const UNIT_SIZE: usize = 4 << 10;
 /// Payloads above this size are flow-controlled even between two people.
 const LARGE_PAYLOAD: usize = 16 << 10;
-/// The window of a channel with no measured rate: so many deliveries, but at least two write batches, so that
-/// a full one is ready when the previous one completes.
+/// The window of a channel with no measured rate: this many deliveries, but at least two write
+/// batches, so that a full one is ready when the previous one completes.
 const INITIAL_DELIVERIES: usize = 64 << 10;
 pub(crate) const WRITE_BATCH: usize = 16;
 /// With more deliveries in flight over all channels, initial windows shrink to [`CONGESTED_DELIVERIES`].
@@ -33,7 +33,7 @@ const SHARD_DELIVERIES_MAX: usize = 1 << 20;
 const CONGESTED_DELIVERIES: usize = 2 << 10;
 /// One channel counts for no more than this, because most of its members may be offline.
 const CHANNEL_DELIVERIES_MAX: usize = SHARD_DELIVERIES_MAX / 8;
-/// Assumed when another slot has the member list, as for command messages.
+/// Assumed when another Raft group has the member list, as for command messages.
 pub(crate) const UNKNOWN_RECIPIENTS: usize = 1 << 10;
 /// The longest wait for admission.
 const WAIT_MS_MAX: u64 = 2_000;
@@ -73,7 +73,7 @@ pub(crate) struct Flow {
     next_shed_ms: u64,
 }
 
-/// What all channels have in flight.
+/// The total in-flight load of all channels.
 #[derive(Debug)]
 struct Load {
     deliveries: usize,
@@ -84,7 +84,7 @@ struct Load {
 
 #[derive(Debug, Default)]
 struct Window {
-    /// Of the latest message.
+    /// The recipient count of the latest message.
     recipients: usize,
     /// Units in flight, and their part of [`Load::deliveries`].
     units: usize,

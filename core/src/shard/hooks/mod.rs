@@ -1,8 +1,9 @@
-//! SENDs of clients that wait for the verdict of a hook (docs/hooks.md), before they go to their channel's slot.
+//! Client SENDs that await moderation by a hook (docs/hooks.md) before they go to their channel's
+//! Raft group.
 //!
-//! They wait where their connection is: no change of leader asks a second time, and what is sent on is the same
-//! message until it has its answer. The SENDs of one connection to one channel go on in their written order;
-//! nobody else waits for them. Whoever has no verdict in time gets the one of the settings.
+//! They wait on their connection's shard, so a leader change never invokes the hook twice, and
+//! every retransmission carries the same message. SENDs from one connection to one channel proceed
+//! in submission order and delay no others. On timeout, the configured fallback verdict applies.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -20,27 +21,27 @@ use crate::{
     message::{Message, SharedMessage},
 };
 
-/// SENDs that a shard has judged at the same time; further ones get the verdict of the settings.
+/// The maximum number of SENDs under moderation per shard. Further ones get the fallback verdict.
 const COUNT_MAX: usize = 16_384;
-/// The same in bytes.
+/// The corresponding limit in bytes.
 const SIZE_MAX: usize = 64 << 20;
 
-/// What waits for a verdict, or behind something that does.
+/// SENDs that await a verdict, or are queued behind one that does.
 #[derive(Debug, Default)]
 pub(crate) struct Hooks {
-    /// Somebody wants to judge.
+    /// Whether any hook is active.
     is_on: bool,
-    /// The number of the first in the queue.
+    /// The number of the first send in `queue`.
     first: u64,
-    /// In the order in which they came, and so in that of their time; `None`: gone on.
+    /// In arrival order, which is also deadline order. `None` marks a released send.
     queue: VecDeque<Option<Waiting>>,
-    /// Their numbers, in written order.
+    /// The numbers of the waiting sends for each key, in submission order.
     lanes: Map<Lane, VecDeque<u64>>,
     count: usize,
     size: usize,
 }
 
-/// SENDs that keep their order: those of one connection to one channel.
+/// SENDs with the same connection and channel stay in order.
 type Lane = (ConnId, ChannelId);
 
 #[derive(Debug)]
@@ -48,7 +49,7 @@ struct Waiting {
     message: SharedMessage,
     origin: Origin,
     conn: ConnId,
-    /// When the verdict is no longer waited for.
+    /// The deadline for the verdict.
     due_ms: u64,
     since_us: u64,
     verdict: Option<Verdict>,
@@ -69,7 +70,8 @@ impl Hooks {
         self.is_on = is_on;
     }
 
-    /// Whether SENDs come here at all. Behind what still waits they do, also when nobody judges any more.
+    /// Whether SENDs must pass through this queue. After hooks are disabled, they do until it is
+    /// empty.
     pub(crate) fn are_on(&self) -> bool {
         self.is_on || self.count > 0
     }
@@ -78,12 +80,12 @@ impl Hooks {
         self.count
     }
 
-    /// Connections that wait for an answer.
+    /// Connections with a send under moderation.
     pub(crate) fn conns(&self) -> impl Iterator<Item = ConnId> {
         self.lanes.keys().map(|(conn, _)| *conn)
     }
 
-    /// When somebody has waited long enough.
+    /// The earliest verdict deadline.
     pub(crate) fn due_ms(&self) -> Option<u64> {
         self.queue.iter().flatten().next().map(|waiting| waiting.due_ms)
     }
@@ -102,7 +104,7 @@ impl Hooks {
         number
     }
 
-    /// Takes the first of a lane if it has its verdict.
+    /// Removes the first send of a key if it has a verdict.
     fn take_decided(&mut self, lane: &Lane) -> Option<(Waiting, Verdict)> {
         let numbers = self.lanes.get_mut(lane)?;
         let number = *numbers.front()?;
@@ -129,10 +131,10 @@ impl Hooks {
 }
 
 impl Context {
-    /// A client's SEND that its session lets pass.
+    /// Submits a SEND for moderation after it has passed the session's checks.
     pub(crate) fn have_judged(&mut self, message: Message, origin: Origin, session: SenderSession) {
         if self.draining && !self.routing.has_peers() {
-            // It is refused there.
+            // `queue_send` rejects it during a drain.
             return self.keep_send(message, None, false, origin);
         }
         let hooks = &self.hooks;
@@ -145,7 +147,7 @@ impl Context {
         };
         self.vars.hooks.full += u64::from(!has_room);
         match verdict {
-            // It must not overtake those before it.
+            // It must not overtake earlier sends.
             Some(_) if waits && !has_room => {
                 self.answer_sender(origin, message.id, 0, Code::SystemError);
             }
@@ -169,7 +171,7 @@ impl Context {
         }
     }
 
-    /// A hook has judged. Who comes too late finds nobody.
+    /// Handles a hook's verdict. A late verdict is ignored.
     pub(crate) fn on_judged(&mut self, number: u64, verdict: Verdict) {
         if let Some(waiting) = self.hooks.get_mut(number)
             && waiting.verdict.is_none()
@@ -180,14 +182,14 @@ impl Context {
         }
     }
 
-    /// Whoever has waited long enough goes on without a verdict.
+    /// Applies the fallback verdict to sends whose deadline has passed.
     pub(crate) fn end_judging(&mut self) {
         while self.hooks.due_ms().is_some_and(|due_ms| due_ms <= self.now.mono_ms) {
             self.on_judged(self.hooks.first, Verdict::Unknown);
         }
     }
 
-    /// What is judged of a lane goes on, in its order.
+    /// Releases the decided sends of a key, in order.
     fn release_lane(&mut self, lane: &Lane) {
         while let Some((waiting, verdict)) = self.hooks.take_decided(lane) {
             self.vars.hooks.waited_us += self.now.mono_us.saturating_sub(waiting.since_us);
@@ -202,7 +204,8 @@ impl Context {
             Verdict::Change(payload) if payload != message.payload => {
                 counts.changed += 1;
                 let Message { channel, from, client_msg_no, .. } = &message;
-                // Who sends it again gets the place of this one, whatever a hook makes of it then (G4).
+                // A client retry must deduplicate to this message, however the hook rewrites it
+                // then (G4).
                 if !client_msg_no.is_empty() && !message.is_stream() {
                     original = Some(digest(channel, from, client_msg_no, Some(&message.payload)));
                 }

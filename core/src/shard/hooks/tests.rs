@@ -10,7 +10,7 @@ use crate::{
     shard::{task::Task, testing::context},
 };
 
-/// Has a session send a message to a group; gives the number under which it is to be judged.
+/// Sends a message from a session to a group channel. Returns its moderation number.
 fn send(ctx: &mut Context, (conn, group): (u32, u8), id: i64) -> Option<u64> {
     let conn = ConnId::new(ShardId(0), conn, 1);
     let origin = Origin::Session { session: ctx.session(conn), client_seq: 0, flags: 0, rpc: 0 };
@@ -23,7 +23,7 @@ fn send(ctx: &mut Context, (conn, group): (u32, u8), id: i64) -> Option<u64> {
     }
 }
 
-/// The messages that have gone on since.
+/// The IDs of the messages released since the last call.
 fn gone_on(ctx: &mut Context) -> Vec<i64> {
     let tasks = ctx.local.drain(..).filter_map(|task| match task {
         Task::Envelope(Envelope::Send { task, .. }) => Some(task.message.id),
@@ -33,8 +33,8 @@ fn gone_on(ctx: &mut Context) -> Vec<i64> {
 }
 
 proptest! {
-    /// Whatever order verdicts and time come in: each send gets one answer, those of a lane in their
-    /// order, and nothing is left behind.
+    /// For any order of verdicts and timeouts, each send is released once, in order within its key,
+    /// and no state leaks.
     #[test]
     fn every_send_goes_on_once_and_in_its_order(
         sends in prop::collection::vec((0_u32..3, 0_u8..2, any::<u16>()), 0..200),
@@ -77,7 +77,7 @@ fn beyond_the_bound_the_settings_decide_at_once() {
     }
     assert!(send(&mut ctx, (2, 0), -1).is_none());
     assert_eq!(gone_on(&mut ctx), [-1]);
-    // Not if it would overtake others.
+    // A send that would overtake others is rejected instead.
     assert!(send(&mut ctx, (1, 0), -2).is_none() && gone_on(&mut ctx).is_empty());
     assert!(matches!(ctx.acks.pop_back(), Some((_, (-2, 0, Reason::Code(Code::SystemError))))));
     assert_eq!((ctx.vars.hooks.full, ctx.hooks.count), (2, COUNT_MAX));

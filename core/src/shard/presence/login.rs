@@ -1,4 +1,4 @@
-//! Who may log in (docs/protocol.md#log-in).
+//! Login authentication and session limits (docs/protocol.md#log-in).
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Why a token does not let in, for the log.
+/// Describes why a token was rejected, for logging.
 fn why_unproven(is_registered: bool, user: &User, login: &Login) -> String {
     let flag = login.device_flag;
     let other = user.flag_of(&login.token).filter(|_| !login.token.is_empty());
@@ -33,12 +33,13 @@ fn why_unproven(is_registered: bool, user: &User, login: &Login) -> String {
     }
 }
 
-/// Whether the token is this one. How long that takes tells nobody how much of it was right.
+/// Compares the login's token in constant time.
 fn shows(login: &Login, wanted: &str) -> bool {
     secret::is_same(login.token.as_bytes(), wanted.as_bytes())
 }
 
-/// The level of the device that logs in, or why it may not. `None`: rows have to come first.
+/// Returns the device level, or the reason authentication failed. `None`: the user must be loaded
+/// first.
 fn prove(
     ctx: &mut Context,
     store: &mut Store,
@@ -65,7 +66,8 @@ fn prove(
 }
 
 impl Presence {
-    /// A session asks to be let in, with the level of its device if it has shown a good JWT. What came before must be delivered by now: it is for those who were there.
+    /// Handles a login request. `jwt_level` is the device level from a valid JWT. Earlier messages
+    /// must already have been delivered, because they are only for existing sessions.
     pub(crate) fn on_login(
         &mut self,
         ctx: &mut Context,
@@ -111,13 +113,13 @@ impl Presence {
         if level == Device::MASTER {
             store.change_user(&login.uid, User::forget_unread);
         }
-        // Asked once more: it is known already.
+        // A retransmitted login finds its session already registered.
         let users = self.0.get_mut(&slot);
         let known = users.and_then(|users| users.remove(login.session, &login.uid));
         if let Some(known) = &known {
             (new.since_ms, new.late_ms) = (known.since_ms, known.late_ms);
         }
-        // Whoever comes last wins, whatever the clocks of the nodes say.
+        // The latest login wins, regardless of node clocks.
         self.end_sessions(ctx, &login.uid, |old| new.ends(old));
         let change = new.change(true);
         self.add(slot, login.uid.clone(), new);

@@ -1,7 +1,9 @@
-//! Who is logged in where, and who must go (docs/protocol.md#devices).
+//! Presence: where each user's sessions are, and which ones a new login replaces
+//! (docs/protocol.md#devices).
 //!
-//! The leader of a uid's slot knows it from logins and from what shards announce when they hear of a new
-//! leader; until all have, it lets deliveries wait, at most [`WAIT_MS`] (G8, G11).
+//! The leader of a user's Raft group is its presence owner. It learns of sessions from logins, and
+//! from the announcements that shards send to a new leader. It holds deliveries until all shards
+//! have announced, for at most [`ANNOUNCE_TIMEOUT_MS`] (G8, G11).
 
 mod changes;
 mod login;
@@ -17,27 +19,28 @@ use crate::{
 
 /// How long deliveries wait at a new leader for shards that have not announced their sessions.
 const WAIT_MS: u64 = 1_000;
-/// How far the clocks of two nodes may run apart while something is delivered.
+/// The clock drift tolerated between two nodes during a delivery.
 const DRIFT_MS: u16 = 10;
-/// How long an announcement may be on its way.
+/// The longest assumed transit time of an announcement.
 const WAY_MS: u16 = 1_000;
 
-/// What the client of a kicked device is told (docs/protocol.md#devices).
+/// The DISCONNECT reason sent to a replaced device (docs/protocol.md#devices).
 const LOGGED_IN_ELSEWHERE: &str = "账号在其他设备上登录";
 
-/// The sessions of users whose slots this shard leads, or is about to. Never knows a message.
+/// The sessions of users in the Raft groups that this shard leads or is about to lead. Has no
+/// access to messages.
 #[derive(Debug, Default)]
 pub(crate) struct Presence(SlotMap<Users>);
 
-/// The sessions of a slot's users.
+/// The sessions of the users in one Raft group.
 #[derive(Debug, Default)]
 pub(crate) struct Users {
     by_uid: Map<Name, Vec<UserSession>>,
     /// Every change of `by_uid`.
     changes: ChangeLog,
-    /// Who has announced its sessions, and to the leader of which term.
+    /// The shards that have announced their sessions, with the term of the leader they addressed.
     announced: Map<ShardAddr, u64>,
-    /// When it serves at the latest; `None`: this shard does not lead yet.
+    /// The deadline for announcements; `None` until this shard leads.
     open_ms: Option<u64>,
     is_open: bool,
 }
@@ -49,25 +52,25 @@ pub(crate) struct UserSession {
     pub(crate) device_flag: u8,
     level: u8,
     device_id: Name,
-    /// When it began, by this shard's `Now::clock_ms`.
+    /// The start time, by this shard's `Now::clock_ms`.
     since_ms: i64,
-    /// It may have begun so much earlier.
+    /// How much earlier than `since_ms` the session may have started.
     late_ms: u16,
 }
 
-/// A session that began or ended, with what a receiver of webhooks is told of it (docs/http-api.md#useronlinestatus).
+/// The start or end of a session, as reported by webhook (docs/http-api.md#useronlinestatus).
 #[derive(Clone, Debug)]
 pub(crate) struct StatusChange {
     pub(crate) slot: SlotId,
     pub(crate) uid: Name,
     pub(crate) device_flag: u8,
     pub(crate) item: Name,
-    /// A connection that the device still has; 0: none.
+    /// A remaining connection of the device, or 0.
     pub(crate) conn: u64,
 }
 
 impl Users {
-    /// Whether all sessions are known, as far as shards can tell.
+    /// Whether the table is complete enough to serve deliveries.
     pub(crate) fn is_open(&self) -> bool {
         self.is_open
     }
@@ -89,7 +92,8 @@ impl Users {
         self.by_uid.iter().flat_map(|(uid, sessions)| sessions.iter().map(move |one| (uid, one)))
     }
 
-    /// What is told of a session that began or ended; the counts are those after it.
+    /// Builds the status event for a session that started or ended. Its counts reflect the state
+    /// after the change.
     pub(crate) fn status(&self, slot: SlotId, uid: &Name, change: (u8, u64, bool)) -> StatusChange {
         let (device_flag, conn, is_online) = change;
         let sessions = self.sessions_of(uid);
@@ -124,7 +128,7 @@ impl Presence {
         Some(users.sessions_of(uid))
     }
 
-    /// Users with a session.
+    /// The number of online users.
     pub(crate) fn user_count(&self) -> usize {
         self.0.values().map(|users| users.by_uid.len()).sum()
     }
@@ -132,11 +136,11 @@ impl Presence {
     fn add(&mut self, slot: SlotId, uid: Name, session: UserSession) {
         let users = self.0.get_or_insert_with(slot, Users::default);
         users.changes.push(uid.clone());
-        // Most users have one session; a Vec grows to four at once.
+        // Most users have one session, and a default `Vec` would allocate room for four.
         users.by_uid.entry(uid).or_insert_with(|| Vec::with_capacity(1)).push(session);
     }
 
-    /// Has the receiver of webhooks hear of a session that began or ended.
+    /// Queues a webhook event for a session that started or ended.
     fn tell_status(&self, ctx: &mut Context, slot: SlotId, uid: &Name, change: (u8, u64, bool)) {
         if ctx.settings.tells_status
             && let Some(users) = self.0.get(&slot)
@@ -145,7 +149,7 @@ impl Presence {
         }
     }
 
-    /// What would be told of a device that has not come back since another led.
+    /// Builds the offline event for a device that did not reconnect after a leader change.
     pub(crate) fn status_of_gone(
         &self,
         slot: SlotId,
@@ -155,7 +159,7 @@ impl Presence {
         Some(self.0.get(&slot)?.status(slot, uid, (device_flag, conn, false)))
     }
 
-    /// A session is over.
+    /// Removes a session that has closed.
     pub(crate) fn on_left(&mut self, ctx: &mut Context, session: SessionAddr, uid: &Name) {
         let slot = ctx.slot_of(uid);
         let removed = self.0.get_mut(&slot).and_then(|users| users.remove(session, uid));
@@ -164,7 +168,8 @@ impl Presence {
         }
     }
 
-    /// Ends every session of a device with a DISCONNECT, which says whether another has taken its place.
+    /// Closes every session of a device with a DISCONNECT, which states whether another device
+    /// replaced it.
     pub(crate) fn kick_device(
         &mut self,
         ctx: &mut Context,
@@ -177,7 +182,8 @@ impl Presence {
         self.end_sessions(ctx, uid, of_device);
     }
 
-    /// Ends the sessions for which `how` gives the text of a DISCONNECT, or none.
+    /// Closes the sessions for which `close_reason` returns `Some`. The inner value is the
+    /// DISCONNECT reason, if one is sent.
     fn end_sessions(
         &mut self,
         ctx: &mut Context,
@@ -211,8 +217,8 @@ impl Presence {
         }
     }
 
-    /// The sessions of a user, or of one of its devices, as far as they are known, whether or not this shard
-    /// leads the user yet.
+    /// The known sessions of a user or of one of its devices, even if this shard is not the leader
+    /// yet.
     pub(crate) fn known_sessions_of(
         &self,
         ctx: &Context,
@@ -225,9 +231,10 @@ impl Presence {
         wanted.map(|known| known.session).collect()
     }
 
-    // ---- a slot is led here, or not any more ----
+    // ---- leadership changes ----
 
-    /// This shard leads the slot now: its deliveries wait until all shards have announced theirs.
+    /// Takes ownership of a Raft group's presence. Deliveries wait until all shards have announced
+    /// their sessions.
     pub(crate) fn begin(&mut self, ctx: &mut Context, slot: SlotId) {
         let open_ms = ctx.now.mono_ms + WAIT_MS;
         self.0.get_or_insert_with(slot, Users::default).open_ms = Some(open_ms);
@@ -235,13 +242,13 @@ impl Presence {
         self.open_if_complete(ctx, slot);
     }
 
-    /// Another shard leads the slot.
+    /// Drops the presence of a Raft group that another shard leads.
     pub(crate) fn end(&mut self, slot: SlotId) {
         self.0.swap_remove(&slot);
     }
 
-    /// Serves when all shards have announced theirs, or have had the time for it; and not without a
-    /// lease, or pushes would count as gone by that another leader has made.
+    /// Starts serving once all shards have announced or the deadline has passed. This requires a
+    /// lease; otherwise pushes made by another leader would count as missed.
     pub(crate) fn open_if_complete(&mut self, ctx: &mut Context, slot: SlotId) {
         let term = ctx.routing.term_of(slot);
         let Some(users) = self.0.get_mut(&slot).filter(|users| !users.is_open) else {
@@ -254,21 +261,21 @@ impl Presence {
         if !is_complete || !ctx.leads_now(slot) {
             return;
         }
-        // Dead ones are among those whose sessions are not known.
+        // The sessions of dead nodes also count as unknown.
         let is_absent = |shard: &ShardAddr| {
             ctx.routing.peer(shard.node).is_some_and(|peer| peer.dead) || !has_told(shard)
         };
         let absent: Vec<ShardAddr> =
             ctx.routing.shards_known().into_iter().filter(is_absent).collect();
         users.is_open = true;
-        // From now on pushes go by at sessions that are not known here.
+        // From now on, unknown sessions miss pushes.
         for shard in absent {
             ctx.local.push_back(Task::Miss { at: shard, conns: Vec::new(), slots: vec![slot] });
         }
         ctx.local.push_back(Task::UsersKnown { slot });
     }
 
-    /// Slots whose deliveries have waited long enough are served with what is known.
+    /// Opens the tables whose announcement deadline has passed, with the sessions known so far.
     pub(crate) fn open_due(&mut self, ctx: &mut Context) {
         let now = ctx.now.mono_ms;
         let (mut due, mut next_ms) = (Vec::new(), WHEN_TOLD);
@@ -285,7 +292,8 @@ impl Presence {
         }
     }
 
-    /// A node is dead: nobody waits for it any more.
+    /// Rechecks every table after a node is declared dead, since its announcements are no longer
+    /// awaited.
     pub(crate) fn open_complete(&mut self, ctx: &mut Context) {
         let slots: Vec<SlotId> = self.0.keys().copied().collect();
         for slot in slots {
@@ -295,7 +303,7 @@ impl Presence {
 
     // ---- announcements ----
 
-    /// A shard has told which sessions it has.
+    /// Handles one chunk of a shard's session announcement.
     pub(crate) fn on_announce(
         &mut self,
         ctx: &mut Context,
@@ -311,7 +319,8 @@ impl Presence {
             });
         }
         if first && !last {
-            // Some are missing until the last piece is here: pushes wait, as for a new leader.
+            // The table is incomplete until the last chunk arrives, so pushes wait as they do for a
+            // new leader.
             users.is_open = false;
             users.announced.swap_remove(&from);
             if let Some(open_ms) = &mut users.open_ms {
@@ -349,8 +358,9 @@ impl Presence {
         }
     }
 
-    /// A node counts as dead. If it lives, its sessions miss from now on what is pushed to their users:
-    /// at once where this shard has a lease, else when it serves again.
+    /// Handles a node that was declared dead. If it is still running, its sessions now miss pushes.
+    /// That is recorded immediately where this shard has a lease, and otherwise when it resumes
+    /// serving.
     pub(crate) fn miss_sessions_of(&mut self, ctx: &mut Context, node: NodeId) {
         let mut missed: Map<ShardAddr, Vec<ConnId>> = Map::default();
         for (slot, session) in self.forget_sessions_of(ctx, node) {
@@ -365,7 +375,8 @@ impl Presence {
         }
     }
 
-    /// A node's sessions are over, or nobody can reach them; which, and their users' slots.
+    /// Removes a node's closed or unreachable sessions, and returns them with their users' Raft
+    /// groups.
     pub(crate) fn forget_sessions_of(
         &mut self,
         ctx: &mut Context,
@@ -395,27 +406,27 @@ impl Presence {
 }
 
 impl UserSession {
-    /// Whether another leader let it in.
+    /// Whether the session is known from an announcement rather than from a login on this leader.
     pub(crate) fn is_announced(&self) -> bool {
         self.late_ms == WAY_MS
     }
 
-    /// It did not begin before.
+    /// The earliest possible start time.
     pub(crate) fn earliest_ms(&self) -> i64 {
         self.since_ms.saturating_sub(self.late_ms.into())
     }
 
-    /// Whether it is of a master device.
+    /// Whether the session belongs to a master device.
     pub(crate) fn is_master(&self) -> bool {
         self.level == Device::MASTER
     }
 
-    /// Its device, its connection, and whether it began.
+    /// The device flag, connection ID and online state for a status event.
     fn change(&self, is_online: bool) -> (u8, u64, bool) {
         (self.device_flag, self.session.conn.0, is_online)
     }
 
-    /// Whether an older session must go when this one comes, and with which text
+    /// Whether this session replaces an older one, and the DISCONNECT reason if one is sent
     /// (docs/protocol.md#devices).
     fn ends(&self, old: &Self) -> Option<Option<Name>> {
         if old.device_flag != self.device_flag {

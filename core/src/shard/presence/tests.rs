@@ -20,7 +20,7 @@ use crate::{
 /// Another node, with one shard.
 const OTHER: ShardAddr = ShardAddr { node: NodeId(2), shard: ShardId(0) };
 
-/// A shard whose user "u" has these flags on its own channel.
+/// A shard on which the personal channel of user "u" has these flags.
 fn shard_of_user(settings: Settings, info: ChannelInfo) -> (Context, Store) {
     let (mut ctx, mut store) = (context(settings), Store::default());
     let rows = ChannelRows { info: Some(info), ..ChannelRows::default() };
@@ -32,7 +32,7 @@ fn conn(place: u32) -> ConnId {
     ConnId::new(ShardId(0), place, 0)
 }
 
-/// "u" logs in: the level of its device, or why not.
+/// Logs "u" in. Returns the device level or the rejection code.
 fn log_in(
     presence: &mut Presence,
     (ctx, store): &mut (Context, Store),
@@ -88,7 +88,7 @@ fn a_log_in_that_is_asked_twice_counts_from_the_first_time() {
     shard.0.now.mono_ms += 3_000;
     assert_eq!(log_in(&mut presence, &mut shard, 1), Ok(0));
     assert_eq!(first.len(), 1);
-    // Messages of the time between are for this session, too.
+    // The session must also receive the messages sent in between.
     assert_eq!(since(&presence), first);
 }
 
@@ -101,7 +101,7 @@ fn a_banned_user_stays_outside() {
     assert_eq!(presence.user_count(), 0);
 }
 
-/// A master device of "u" on that shard.
+/// An announced master session of "u".
 fn master(place: u32, age_ms: i64) -> Announced {
     Announced {
         uid: "u".into(),

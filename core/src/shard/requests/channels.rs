@@ -1,4 +1,4 @@
-//! Channels, their lists and messages (docs/http-api.md#channels).
+//! Requests for channels, their lists and their messages (docs/http-api.md#channels).
 
 use std::sync::Arc;
 
@@ -76,7 +76,8 @@ impl Shard {
     }
 }
 
-/// New members, as commands that all nodes read; with `reset` they are the only ones.
+/// Builds commands that add members, in a format that all nodes support. With `reset`, they replace
+/// the existing members.
 fn membership_commands(
     format: u8,
     channel: &ChannelId,
@@ -88,7 +89,7 @@ fn membership_commands(
         changes.push((ListChange::Clear, Vec::new()));
     }
     if !members.is_empty() {
-        // Who stays keeps its conversation.
+        // Members that remain keep their conversations.
         let is_set = reset && format >= 3;
         changes.push((if is_set { ListChange::Set } else { ListChange::Add }, members));
     }
@@ -96,7 +97,7 @@ fn membership_commands(
     changes.into_iter().map(command).collect()
 }
 
-/// One change of a list.
+/// Builds the command for one list change.
 fn list_command(
     format: u8,
     channel: &ChannelId,

@@ -1,4 +1,4 @@
-//! Keys of group 0: the cluster's own state.
+//! Requests for cluster keys: the cluster's own state, stored in the metadata group.
 
 use super::reads_or_refuses;
 use crate::{

@@ -1,6 +1,7 @@
-//! How far each device of a user has fetched commands that it missed (docs/http-api.md#missed-commands), where the back
-//! end names the device that asks: it has positions of its own then (`store/user/devices.rs`). Its sessions hear
-//! of it, so that what is pushed to them counts; those of all others ask once whether theirs has.
+//! Per-device cursors for missed command messages (docs/http-api.md#missed-commands). A device gets
+//! its own cursors once the backend names it in a request (`cache/user/devices.rs`). Its sessions
+//! are notified, so that their acknowledgements advance the cursors. Other sessions check once
+//! whether their device has cursors.
 
 use std::sync::Arc;
 
@@ -13,12 +14,13 @@ use crate::{
     shard::{Shard, routing::Caller, store::user::User},
 };
 
-/// A request as all nodes read it: until the last of them knows of devices, the user's own positions count.
-/// `None`: what they read is heard in a moment.
+/// Converts a request to a form that all nodes support. Until all support device cursors, the
+/// user's cursors apply. `None`: the entry format is not known yet, or has no equivalent request.
 pub(super) fn as_all_read(format: u8, request: Request) -> Option<Request> {
     match (request, format) {
         (Request::CommandPositions { .. } | Request::ChangeDevice(_), 0) => None,
-        // What group 0 can't keep yet is not kept, and whoever wants to know a count makes it.
+        // Before format 3, the metadata group stores no appended keys, and callers compute unread
+        // counts themselves.
         (
             Request::AppendClusterKey { .. }
             | Request::Unread { .. }
@@ -45,7 +47,8 @@ pub(super) fn as_all_read(format: u8, request: Request) -> Option<Request> {
 }
 
 impl Shard {
-    /// Where a device stands. One that has not asked, or not as the last one, is written down before.
+    /// Reads a device's cursors. Unless the device was the last to sync, its access is recorded
+    /// first.
     pub(super) fn read_command_positions(
         &mut self,
         (caller, request): (Caller, &Arc<ShardRequest>),
@@ -65,7 +68,7 @@ impl Shard {
         }
     }
 
-    /// Something becomes of the commands of a device.
+    /// Updates a device's command cursors.
     pub(super) fn change_device(
         &mut self,
         (caller, request): (Caller, &Arc<ShardRequest>),
@@ -90,7 +93,7 @@ impl Shard {
     }
 
     fn propose_device_change(&mut self, caller: Caller, change: DeviceChange) {
-        // This shard hears in a moment that all nodes read it.
+        // This shard will learn shortly that all nodes support the command.
         if self.ctx.format < 3 {
             return self.ctx.reply(caller, Reply::Failed(Failure::NoLeader));
         }

@@ -1,4 +1,4 @@
-//! Users' conversations, and up to where they have their commands (docs/http-api.md#conversations).
+//! Requests for users' conversations and command cursors (docs/http-api.md#conversations).
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::{
 
 impl Shard {
     pub(super) fn read_conversations(&mut self, asked: (Caller, &Arc<ShardRequest>), uid: &Name) {
-        // Nodes of 0.1.0 cut lists by this order.
+        // Nodes running 0.1.0 rely on this order to truncate lists.
         let is_sorted = self.ctx.format < 3;
         self.answer_from_user(asked, uid, |user| {
             let mut rows = user.conversations();
@@ -25,7 +25,7 @@ impl Shard {
         });
     }
 
-    /// What channels of one slot have for a user.
+    /// Reads a user's conversation summaries for channels in one Raft group.
     pub(super) fn read_summaries(&mut self, caller: Caller, uid: Name, items: Vec<SummaryQuery>) {
         let ctx = &mut self.ctx;
         let Some(first) = items.first() else {
@@ -75,7 +75,7 @@ impl Shard {
         self.change_if(asked.0, has_fetched, &id, Command::AckFetched { uid });
     }
 
-    /// Only a row that is there moves (docs/messages.md#acknowledgements).
+    /// Advances a command cursor only if it exists (docs/messages.md#acknowledgements).
     pub(super) fn ack_command(
         &mut self,
         asked: (Caller, &Arc<ShardRequest>),

@@ -1,4 +1,4 @@
-//! Tokens of users' devices, and who is online (docs/http-api.md#devices-and-presence).
+//! Requests for device tokens and online status (docs/http-api.md#devices-and-presence).
 
 use std::sync::Arc;
 
@@ -27,7 +27,8 @@ impl Shard {
         self.ctx.reply(caller, Reply::Online(items));
     }
 
-    /// Whether all sessions of a user are known, so that none stays that has to go. Else the caller asks again.
+    /// Returns whether all of a user's sessions are known, so that none can escape a kick.
+    /// Otherwise rejects the request, and the caller retries.
     fn knows_sessions(&mut self, caller: Caller, uid: &Name) -> bool {
         let is_known = self.presence.sessions_of(&self.ctx, uid).is_some();
         if !is_known {

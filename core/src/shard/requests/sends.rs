@@ -1,5 +1,5 @@
-//! Sends of the API (docs/http-api.md#send). The API is open before the node has read what it was doing: what comes
-//! then waits until it is known which ids are free.
+//! API sends (docs/http-api.md#send). The API starts before the node has loaded its state, so early
+//! sends wait until message IDs can be generated safely.
 
 use bytes::Bytes;
 
@@ -11,10 +11,10 @@ use crate::{
     shard::{Shard, context::Context},
 };
 
-/// Bytes of sends that wait for ids.
+/// The maximum bytes of sends waiting for the ID generator.
 const EARLY_SIZE_MAX: usize = 64 << 20;
 
-/// Sends that came before ids may be drawn.
+/// Sends received before the ID generator is ready.
 #[derive(Debug, Default)]
 pub(crate) struct EarlySends {
     waiting: Vec<(RequestToken, Target, Request)>,
@@ -47,7 +47,7 @@ impl Shard {
     }
 }
 
-/// Sends a message for the API. Its id is drawn here, so that a send that goes out again is the same message.
+/// Submits an API send. The ID is generated here, so that every retransmission is the same message.
 pub(super) fn send_for(ctx: &mut Context, token: RequestToken, send: ApiSend) {
     let message = Message {
         id: ctx.ids.next(ctx.now.unix_ms),
@@ -67,7 +67,7 @@ pub(super) fn send_for(ctx: &mut Context, token: RequestToken, send: ApiSend) {
     ctx.keep_send(message, send.recipients, true, Origin::Api { token });
 }
 
-/// Has the rules judge a message that is not stored, for no recipients.
+/// Dry run: authorizes a message that is not stored and has no recipients.
 pub(super) fn try_send(ctx: &mut Context, token: RequestToken, channel: ChannelId, from: Name) {
     let message = Message {
         id: ctx.ids.next(ctx.now.unix_ms),

@@ -1,4 +1,4 @@
-//! Events of streams, and who has which client number (docs/messages.md#streams).
+//! Requests for stream events, and for claims on client message numbers (docs/messages.md#streams).
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use crate::{
 };
 
 impl Shard {
-    /// An event for a stream. The first one of a stream is sent back, to claim its client number.
+    /// Appends an event to a stream. The first event is rejected until the caller has claimed the
+    /// client message number.
     pub(super) fn append_event(
         &mut self,
         (caller, request): (Caller, &Arc<ShardRequest>),
@@ -40,7 +41,7 @@ impl Shard {
             return ctx.reply(caller, Reply::Failed(Failure::Busy));
         }
         let command = if ctx.format >= 3 {
-            // On a node without peers nothing is asked for twice.
+            // Without peers, requests are never retransmitted.
             let number = if ctx.routing.has_peers() { number_of(caller) } else { 0 };
             Command::AppendEvent(Box::new(StreamAppend::new(*event, number)))
         } else {
@@ -51,7 +52,7 @@ impl Shard {
         }
     }
 
-    /// Which channel has a client number.
+    /// Reads which channel has claimed a client message number.
     pub(super) fn read_claim(
         &mut self,
         (caller, request): (Caller, &Arc<ShardRequest>),
@@ -66,7 +67,7 @@ impl Shard {
         }
     }
 
-    /// Whole streams, from the store: their texts are nowhere else.
+    /// Reads complete streams from storage, since their full text is not cached.
     pub(super) fn read_streams(&mut self, caller: Caller, mut streams: Vec<StreamKey>) {
         streams.truncate(STREAMS_PER_READ_MAX);
         let Some(first) = streams.first() else {
@@ -76,7 +77,7 @@ impl Shard {
         self.read_for(caller, slot, Read::Streams(streams));
     }
 
-    /// A channel wants a client number.
+    /// Claims a client message number for a channel.
     pub(super) fn claim_stream(&mut self, caller: Caller, claim: Box<StreamClaim>) {
         let ctx = &mut self.ctx;
         let slot = ctx.slot_of(&claim.client_msg_no);
@@ -90,7 +91,7 @@ impl Shard {
     }
 }
 
-/// Names a caller's request in 64 bits, never by 0.
+/// A non-zero 64-bit digest that identifies a caller's request.
 fn number_of(caller: Caller) -> u64 {
     let digest = digest_of_request(caller) & u128::from(u64::MAX);
     u64::try_from(digest).unwrap_or(0).max(1)

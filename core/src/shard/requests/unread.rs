@@ -1,4 +1,4 @@
-//! What users have not read in all their conversations together (`store/user/unread.rs`).
+//! Requests for a user's total unread count (`cache/user/unread.rs`).
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Shard {
-    /// What is known of it, now that a message has come.
+    /// Returns the cached count, updated for the `new` message.
     pub(super) fn read_unread(
         &mut self,
         (caller, request): (Caller, &Arc<ShardRequest>),
@@ -24,7 +24,8 @@ impl Shard {
         });
     }
 
-    /// Somebody has counted it. It is not kept for whoever has come with a main device meanwhile, whom nothing rings.
+    /// Caches a count computed by the API, unless a master session has since started: an online
+    /// user gets no offline events to keep the count current.
     pub(super) fn keep_unread(
         &mut self,
         (caller, request): (Caller, &Arc<ShardRequest>),

@@ -1,8 +1,10 @@
-//! Where things go: who leads which slot, which nodes are there, and what is kept until it is answered.
+//! Routing: Raft group leaders, peer state, and the retransmission of unanswered sends and
+//! requests.
 //!
-//! The shard of a slot hears from its replica ([`Event::Leader`](crate::effect::Event)) or from the
-//! leader's node; it tells the other shards of its node, and, when its own node leads, all others.
-//! Whatever is kept for a slot has a time when it is due; a change of leader makes it due at once.
+//! A Raft group's shard learns the leader from its replica
+//! ([`Event::Leader`](crate::effect::Event)) or from the leader's node. It notifies the other
+//! shards of its node and, if its own node leads, all other nodes. All pending work has a retry
+//! time; a leader change makes it due immediately.
 
 mod pending;
 mod sends;
@@ -19,34 +21,35 @@ use crate::{
     settings::Settings,
 };
 
-/// After a refusal the first try waits this long, each further one twice as long.
+/// The initial backoff after a rejection. It doubles with each retry.
 pub(crate) const RETRY_MS: u64 = 50;
-/// The longest wait between two tries.
+/// The maximum backoff.
 pub(crate) const RETRY_MS_MAX: u64 = 400;
-/// How long a message waits for the home of its recipients. Followers and sessions remember it as long.
+/// How long a message waits for its recipients' presence owner. Followers and sessions track it for
+/// the same time.
 pub(crate) const KEPT_MS: u64 = 60_000;
-/// Waits for news of a leader or a link, not for a time.
+/// A retry time that never arrives: the retry is triggered by a leader or link change instead.
 pub(crate) const WHEN_TOLD: u64 = u64::MAX;
 
-/// A leader that has lost this shard takes it for dead 1.5 s later, and lets pushes go by from then on.
-/// It may have noticed 0.6 s before this shard did.
+/// The outage after which pushes may have been missed. A leader declares this shard dead 1.5 s
+/// after losing contact, and may have noticed the loss 0.6 s before this shard did.
 const DOUBT_MS: u64 = 900;
 
-/// What is known of a slot's leader.
+/// The known leader of a Raft group.
 #[derive(Debug, Clone, Copy)]
 struct Leader {
     node: Option<NodeId>,
     term: u64,
-    /// Who was known last.
+    /// The most recent known leader, even if there is none now.
     last: Option<NodeId>,
 }
 
-/// A slot that this shard leads.
+/// This shard's leadership of a Raft group.
 #[derive(Debug, Clone, Copy, Default)]
 struct Lead {
-    /// Its own first entry is committed.
+    /// Whether the first entry of its term is committed.
     leads: bool,
-    /// Until when nobody else can lead, `Now::mono_ms`.
+    /// The lease expiry (`Now::mono_ms`), before which no other leader can be elected.
     lease_ms: u64,
 }
 
@@ -54,33 +57,36 @@ struct Lead {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Peer {
     pub(crate) up: bool,
-    /// It counts as gone until it comes up again.
+    /// Set when the node is declared dead, until it reconnects.
     pub(crate) dead: bool,
     pub(crate) incarnation: u64,
-    /// Since when this incarnation is known, `Now::clock_ms`.
+    /// When this incarnation was first seen (`Now::clock_ms`).
     pub(crate) since_ms: i64,
     pub(crate) shard_count: u16,
-    /// Up to where it reads envelopes ([`crate::link::reads`]), once it has said so; 0: the first release.
+    /// The highest envelope version it supports ([`crate::link::reads`]), once advertised. 0 is the
+    /// first release.
     pub(crate) reads: Option<u64>,
 }
 
-/// See the module. Never knows what the things mean that it carries.
+/// A shard's routing state. It does not interpret the payloads that it carries.
 #[derive(Debug)]
 pub(crate) struct Routing {
     node: NodeId,
     shard_count: u16,
     budget: Budget,
     leaders: SlotMap<Leader>,
-    /// The slots that this shard leads, or is about to.
+    /// The Raft groups that this shard leads or is about to lead.
     led: SlotMap<Lead>,
     peers: Map<NodeId, Peer>,
-    /// [`Peer::reads`] of nodes that have greeted a shard that has just started before it heard of them.
+    /// [`PeerNode::envelope_version`] of nodes whose greeting reached a newly started shard before
+    /// their link was reported up.
     early_reads: Map<NodeId, u64>,
-    /// Shards that have not said since a break of their link what went by here, and since when.
+    /// Shards that have not reported missed pushes since their link failed, with the time of the
+    /// failure.
     unheard: Map<ShardAddr, u64>,
-    /// Slots with a new leader, or whose leader came up: settled at the end of the step.
+    /// Raft groups whose leader changed or reconnected. They are processed at the end of the turn.
     moved: Set<SlotId>,
-    /// When the first of what is kept is due.
+    /// The earliest retry time of any pending work.
     due_ms: u64,
     requests: PendingRequests,
     sends: Sends,
@@ -104,7 +110,7 @@ impl Routing {
         }
     }
 
-    // ---- who is where ----
+    // ---- lookups ----
 
     pub(crate) fn leader_of(&self, slot: SlotId) -> Option<NodeId> {
         self.leaders.get(&slot)?.node
@@ -114,17 +120,17 @@ impl Routing {
         self.leaders.get(&slot).map_or(0, |leader| leader.term)
     }
 
-    /// Whether this node is known to lead the slot, and no other with a higher term.
+    /// Whether this node is the Raft group's leader in the highest known term.
     pub(crate) fn is_leader_here(&self, slot: SlotId) -> bool {
         self.leader_of(slot) == Some(self.node)
     }
 
-    /// Whether this shard leads the slot, as far as its replica knows.
+    /// Whether this shard leads the Raft group, according to its replica.
     pub(crate) fn leads(&self, slot: SlotId) -> bool {
         self.led.get(&slot).is_some_and(|lead| lead.leads)
     }
 
-    /// Until when this shard leads the slot, and nobody else can; 0: it doesn't.
+    /// The expiry of this shard's lease on the Raft group; 0 if it does not lead.
     pub(crate) fn leads_until(&self, slot: SlotId) -> u64 {
         self.led.get(&slot).filter(|lead| lead.leads).map_or(0, |lead| lead.lease_ms)
     }
@@ -141,7 +147,7 @@ impl Routing {
         self.led.get_or_insert_with(slot, Lead::default).lease_ms = until_ms;
     }
 
-    /// Whether there are other nodes: only then is anything numbered and acknowledged.
+    /// Whether there are other nodes. Sequencing and acknowledgements are needed only then.
     pub(crate) fn has_peers(&self) -> bool {
         !self.peers.is_empty()
     }
@@ -162,7 +168,7 @@ impl Routing {
         self.peers.get(&node).is_some_and(|peer| peer.dead)
     }
 
-    /// The shard that leads a slot, if that is known.
+    /// The shard that leads a Raft group, if known.
     pub(crate) fn shard_of(&self, slot: SlotId) -> Option<ShardAddr> {
         let node = self.leader_of(slot)?;
         let shard_count =
@@ -170,38 +176,38 @@ impl Routing {
         Some(ShardAddr { node, shard: ShardId::of(slot, shard_count) })
     }
 
-    /// The same if its node is not dead: what is delivered to a dead one waits for the next.
+    /// Like [`Self::shard_of`], but excludes dead nodes, whose deliveries wait for the next leader.
     pub(crate) fn living_shard_of(&self, slot: SlotId) -> Option<ShardAddr> {
         self.shard_of(slot).filter(|shard| !self.is_dead(shard.node))
     }
 
-    /// Whether what is sent to the slot's leader now has a way to go.
+    /// Whether the Raft group's leader is currently reachable.
     fn can_reach(&self, slot: SlotId) -> bool {
         !self.moved.contains(&slot) && self.leader_of(slot).is_some_and(|node| self.is_up(node))
     }
 
-    /// Whether the slot's leader has said that it reads envelopes up to there.
+    /// Whether the Raft group's leader has advertised envelope version `needed`.
     pub(crate) fn is_read_by_leader(&self, slot: SlotId, needed: u64) -> bool {
         needed == 0 || self.leader_of(slot).is_some_and(|node| self.node_reads(node, needed))
     }
 
-    /// The same of any node, including this one.
+    /// Whether a node, possibly this one, supports envelope version `needed`.
     pub(crate) fn node_reads(&self, node: NodeId, needed: u64) -> bool {
         node == self.node || self.peers.get(&node).and_then(|peer| peer.reads) >= Some(needed)
     }
 
-    /// Whether most of the other nodes are gone: this one can serve nobody.
+    /// Whether this node cannot reach a majority of the cluster, and so cannot serve clients.
     pub(crate) fn is_cut_off(&self) -> bool {
         let up = self.peers.values().filter(|peer| peer.up).count() + 1;
         self.has_peers() && 2 * up <= self.peers.len() + 1
     }
 
-    /// The shards of this node and of those that are not dead: all that may have sessions.
+    /// All shards that may have sessions: those of this node and of every peer not declared dead.
     pub(crate) fn shards_alive(&self) -> Vec<ShardAddr> {
         self.shards_of_nodes(|peer| !peer.dead)
     }
 
-    /// The same with the dead.
+    /// All shards, including those of dead nodes.
     pub(crate) fn shards_known(&self) -> Vec<ShardAddr> {
         self.shards_of_nodes(|_| true)
     }
@@ -214,21 +220,21 @@ impl Routing {
             .collect()
     }
 
-    // ---- leaders change ----
+    // ---- leader changes ----
 
-    /// Whether this says more of a slot's leader than is known. Higher terms win, and in one term higher
-    /// nodes: whoever has voted for one may still vote for another of a higher number.
+    /// Whether a leader report supersedes the known one. A higher term wins, then a higher node ID,
+    /// because a voter may switch to a higher ID within a term.
     pub(crate) fn is_news(&self, slot: SlotId, leader: Option<NodeId>, term: u64) -> bool {
         self.leaders.get(&slot).is_none_or(|known| (term, leader) > (known.term, known.node))
     }
 
-    /// Whether pushes may have gone by at the sessions of a slot's users, because a leader of before took
-    /// this shard for dead, and nobody has told. Only nodes of the first release don't
+    /// Whether sessions of a Raft group's users may have missed pushes without a report, because an
+    /// earlier leader declared this shard dead. Only nodes of the first release omit that report
     /// ([`Envelope::Missed`]).
     pub(crate) fn doubts_before(&self, slot: SlotId, term: u64, now_ms: u64) -> bool {
         let known = self.leaders.get(&slot);
         let last = known.and_then(|known| known.last);
-        // Somebody may have led in a term of which this shard has heard nothing.
+        // Any node may have led in a term that this shard did not observe.
         let is_whole = known.is_none_or(|known| {
             let elections = term.saturating_sub(known.term) % TERMS_SKIPPED;
             elections == 0 || (elections == 1 && known.node.is_some())
@@ -236,7 +242,7 @@ impl Routing {
         self.doubts(slot, now_ms, |node| !is_whole || last == Some(node))
     }
 
-    /// The same of the slots that a node led last, which runs anew.
+    /// The Raft groups last led by a restarted node whose users' sessions may have missed pushes.
     pub(crate) fn doubtful_slots_of(&self, node: NodeId, now_ms: u64) -> Vec<SlotId> {
         let led = self.leaders.iter().filter(|(_, leader)| leader.last == Some(node));
         let led = led.map(|(slot, _)| *slot);
@@ -254,14 +260,14 @@ impl Routing {
         })
     }
 
-    /// A slot has another leader, or none is known.
+    /// Records a Raft group's new leader, or that none is known.
     pub(crate) fn set_leader(&mut self, slot: SlotId, leader: Option<NodeId>, term: u64) {
         let last = self.leaders.get(&slot).and_then(|known| known.last);
         self.leaders.insert(slot, Leader { node: leader, term, last: leader.or(last) });
         self.mark_moved(slot);
     }
 
-    // ---- nodes come and go ----
+    // ---- peer changes ----
 
     /// The links to a node are up.
     pub(crate) fn set_up(
@@ -284,13 +290,13 @@ impl Routing {
         }
     }
 
-    /// A node belongs to the cluster no more.
+    /// Forgets a node that was removed from the cluster.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.peers.swap_remove(&node);
         self.unheard.retain(|shard, _| shard.node != node);
     }
 
-    /// A node says up to where it reads envelopes; whether that is new.
+    /// Records the envelope version that a node advertises. Returns whether it changed.
     pub(crate) fn set_reads(&mut self, node: NodeId, reads: u64) -> bool {
         let Some(peer) = self.peers.get_mut(&node) else {
             self.early_reads.insert(node, reads);
@@ -299,19 +305,19 @@ impl Routing {
         peer.reads.replace(reads) != Some(reads)
     }
 
-    /// Whether a slot is led by another node, which reads envelopes up to there.
+    /// Whether the Raft group is led by another node that supports envelope version `needed`.
     fn leader_reads(&self, slot: SlotId, needed: u64) -> bool {
         let leader = self.leader_of(slot).and_then(|node| self.peers.get(&node));
         leader.is_some_and(|peer| peer.reads.is_some_and(|reads| reads >= needed))
     }
 
-    /// What a shard of another node has sent here may be lost: answers, and what it knows of
-    /// deliveries.
+    /// Handles a remote shard's reconnection. Its responses and receipts may have been lost, so
+    /// pending work is retransmitted.
     pub(crate) fn resume(&mut self, from: ShardAddr) {
-        // It told what went by here before that.
+        // It reports missed pushes before it sends `Resumed`.
         self.unheard.swap_remove(&from);
         if let Some(peer) = self.peers.get_mut(&from.node) {
-            // It would have greeted first.
+            // Any later release would have advertised its version first.
             peer.reads.get_or_insert(0);
         }
         let slots: Vec<SlotId> = self.leaders.keys().copied().collect();
@@ -327,24 +333,26 @@ impl Routing {
         self.stop_sends_of(slot);
     }
 
-    /// Slots that have moved in this step: what is kept for them goes out now.
+    /// Takes the Raft groups whose route changed in this turn. Their pending work must be
+    /// retransmitted.
     pub(crate) fn take_moved(&mut self) -> Set<SlotId> {
         std::mem::take(&mut self.moved)
     }
 
-    // ---- what is kept ----
+    // ---- retry timer ----
 
-    /// Something kept is due then.
+    /// Schedules a retry no later than `due_ms`.
     pub(crate) fn due_at(&mut self, due_ms: u64) {
         self.due_ms = self.due_ms.min(due_ms);
     }
 
-    /// When the first of what is kept is due.
+    /// The earliest scheduled retry.
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
         (self.due_ms < WHEN_TOLD).then_some(self.due_ms)
     }
 
-    /// Whether anything is due; whoever keeps something says anew when the next is.
+    /// Returns whether a retry is due, and if so clears the timer. Each component must then
+    /// reschedule its next retry.
     pub(crate) fn take_due(&mut self, now_ms: u64) -> bool {
         let is_due = self.due_ms <= now_ms;
         if is_due {
@@ -355,7 +363,7 @@ impl Routing {
 }
 
 impl Context {
-    // ---- ways ----
+    // ---- sending ----
 
     /// Sends to a shard of any node.
     pub(crate) fn send_to(&mut self, to: ShardAddr, envelope: Envelope) {
@@ -367,7 +375,7 @@ impl Context {
         }
     }
 
-    /// Sends to the slot's leader; without one it is lost.
+    /// Sends to the Raft group's leader. The envelope is dropped if none is known.
     pub(crate) fn send_to_slot(&mut self, slot: SlotId, envelope: Envelope) {
         match self.routing.leader_of(slot) {
             Some(node) if node == self.routing.node => {
@@ -381,7 +389,7 @@ impl Context {
         }
     }
 
-    /// Whoever took this shard for a slot's leader should know better.
+    /// Sends the current leader to a remote shard that wrongly addressed this one.
     pub(crate) fn tell_leader(&mut self, slot: SlotId, to: ShardAddr) {
         if to.node != self.routing.node
             && let Some(Leader { node: Some(node), term, .. }) =
@@ -392,7 +400,7 @@ impl Context {
         }
     }
 
-    /// Has all who must know hear of a slot's leader, if this is the slot's shard.
+    /// Broadcasts a Raft group's leader, if the group belongs to this shard.
     pub(crate) fn spread_leader(&mut self, slot: SlotId) {
         let Some(Leader { node: leader, term, .. }) = self.routing.leaders.get(&slot).copied()
         else {
@@ -414,7 +422,7 @@ impl Context {
         self.out.effects.push(Effect::LeaderKnown { slot, leader });
     }
 
-    /// Tells another node who leads a slot.
+    /// Reports a Raft group's leader to another node.
     fn tell_node(&mut self, to: NodeId, slot: SlotId) {
         if let Some(Leader { node: leader, term, .. }) = self.routing.leaders.get(&slot).copied() {
             let envelope = Envelope::Leader { slot, leader, term };
@@ -422,7 +430,8 @@ impl Context {
         }
     }
 
-    /// What a node leads goes to it now, and it hears what this shard's slots are led by.
+    /// When a node connects, schedules retransmission to the Raft groups it leads, and reports
+    /// those that this shard leads.
     pub(crate) fn greet_leaders(&mut self, node: NodeId) {
         let leaders = self.routing.leaders.iter();
         let leaders: Vec<_> = leaders.map(|(slot, leader)| (*slot, leader.node)).collect();
@@ -437,8 +446,8 @@ impl Context {
         }
     }
 
-    /// The links to a node are down: what is kept for it waits. Gives what was asked of its shards, and
-    /// of no slot: it has no answer.
+    /// Pauses pending work for a node whose links are down. Returns the requests addressed directly
+    /// to its shards, which cannot be rerouted.
     pub(crate) fn set_down(&mut self, node: NodeId) -> Vec<u64> {
         if let Some(peer) = self.routing.peers.get_mut(&node) {
             peer.up = false;
@@ -450,8 +459,8 @@ impl Context {
         self.routing.requests_to(node)
     }
 
-    /// Until when whoever waits has waited long enough. For a node that drains and that most others
-    /// have left, nobody's time is worth waiting for: nothing is committed any more.
+    /// The time against which deadlines are checked. On a node draining in a minority, nothing can
+    /// commit, so every deadline counts as expired.
     pub(crate) fn overdue_ms(&self) -> u64 {
         self.now.mono_ms + if self.is_hopeless() { self.settings.request_ms } else { 0 }
     }

@@ -1,5 +1,5 @@
-//! Requests of this shard to others, repeated until they have their response: those of the API, logins,
-//! questions about rules.
+//! Outgoing shard requests, retried until they get a response: API requests, logins and remote
+//! lookups.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -16,19 +16,19 @@ use crate::{
     shard::task::Task,
 };
 
-/// Requests without a response that a shard keeps; more are refused.
+/// The maximum number of pending requests per shard. Further ones are rejected.
 const COUNT_MAX: usize = 65_536;
 
-/// Whom a request goes to.
+/// The destination of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum To {
-    /// Whoever leads the slot.
+    /// The current leader of a Raft group.
     Slot(SlotId),
-    /// This shard and no other.
+    /// One specific shard.
     Shard(ShardAddr),
 }
 
-/// Who has made a request, and its number there.
+/// The origin of a request: the shard that sent it and its ID there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Caller {
     pub(crate) from: ShardAddr,
@@ -36,19 +36,19 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// The request, to be handled again when what it needs is loaded.
+    /// A task that replays the request once the rows it needs are loaded.
     pub(crate) fn again(self, request: &Arc<ShardRequest>) -> Task {
         let (from, id, request) = (self.from, self.id, request.clone());
         Task::Envelope(Envelope::Request { from, id, request })
     }
 }
 
-/// Who waits here for the response.
+/// The local component waiting for a response.
 #[derive(Debug)]
 pub(crate) enum Requester {
     /// A caller of the API.
     Api(RequestToken),
-    /// A connection that wants in.
+    /// A connection that is logging in.
     Session(ConnId),
     /// The gate of a channel.
     Gate(ChannelId),
@@ -59,7 +59,7 @@ pub(crate) enum Requester {
         epoch: Epoch,
     },
     Nobody,
-    /// A session whose device has acknowledged a command.
+    /// A session whose device has acknowledged a command message.
     Device {
         conn: ConnId,
         /// The term of its user's leader.
@@ -70,17 +70,18 @@ pub(crate) enum Requester {
         uid: Name,
         messages: Vec<SharedMessage>,
     },
-    /// A notice of a slot, in one time of leading it.
+    /// A webhook event of a Raft group, within one period of leadership.
     Notice {
         slot: SlotId,
-        /// Which time.
+        /// Identifies the period of leadership.
         incarnation: u64,
         number: u64,
     },
-    /// Rows for the commands of a base channel, which are to begin where the commands end.
+    /// New command cursors for a base channel, which must start after its existing command
+    /// messages.
     Cursors {
         base: ChannelId,
-        /// Whose rows.
+        /// The users that need a cursor.
         uids: Vec<Name>,
     },
 }
@@ -90,14 +91,14 @@ struct PendingRequest {
     request: Arc<ShardRequest>,
     to: To,
     requester: Requester,
-    /// When it goes out again; `None`: it is under way.
+    /// The next retry time; `None` while the request is in flight.
     due_ms: Option<u64>,
-    /// The last response was that nobody leads there.
+    /// Whether the last response was "not leader".
     refused: bool,
     transmissions: u32,
 }
 
-/// Everything that waits.
+/// All requests that await a response.
 #[derive(Debug, Default)]
 pub(crate) struct PendingRequests {
     open: Map<u64, PendingRequest>,
@@ -123,7 +124,7 @@ pub(crate) struct FinishedRequest {
 }
 
 impl Routing {
-    /// Whether so many requests are pending that more must be refused.
+    /// Whether the pending-request limit is reached, so that new requests must be rejected.
     pub(crate) fn is_full_of_requests(&self) -> bool {
         self.requests.open.len() >= COUNT_MAX
             || self.requests.size >= self.budget.limit(Queue::Requests)
@@ -139,23 +140,24 @@ impl Routing {
         self.requests.open.len()
     }
 
-    /// Whether it is being asked if somebody is away whose connection was lost.
+    /// Whether an offline check is pending for a connection that closed with unacknowledged
+    /// messages.
     pub(crate) fn asks_for_unacked(&self) -> bool {
         let mut open = self.requests.open.values();
         open.any(|open| matches!(open.requester, Requester::Unacked { .. }))
     }
 
-    /// When the first request is given up.
+    /// The earliest request deadline.
     pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         self.requests.deadlines.front().map(|(due, _)| *due)
     }
 
-    /// Nobody waits for the response any more.
+    /// Cancels a request whose response is no longer needed.
     pub(crate) fn forget_request(&mut self, id: u64) {
         self.requests.remove(id);
     }
 
-    /// Those to a certain shard of a node.
+    /// The requests addressed directly to a shard of `node`.
     pub(super) fn requests_to(&self, node: NodeId) -> Vec<u64> {
         let open = self.requests.open.iter();
         let sent = open.filter(|(_, o)| matches!(o.to, To::Shard(shard) if shard.node == node));
@@ -164,8 +166,8 @@ impl Routing {
 }
 
 impl Context {
-    /// Makes a request, again and again until there is a response or `request_ms` are over. Gives its
-    /// number.
+    /// Sends a request, retrying until it gets a response or `request_ms` has elapsed. Returns its
+    /// ID.
     pub(crate) fn ask(&mut self, request: ShardRequest, to: To, requester: Requester) -> u64 {
         let open = PendingRequest {
             request: Arc::new(request),
@@ -199,7 +201,7 @@ impl Context {
         let needed = link::needed_by(&request);
         let due_ms = match to {
             To::Slot(slot) if !self.routing.can_reach(slot) => Some(WHEN_TOLD),
-            // It may not have said yet what it reads.
+            // The leader may not have advertised its envelope version yet.
             To::Slot(slot)
                 if needed > link::implied_by(self.format)
                     && !self.routing.is_read_by_leader(slot, needed) =>
@@ -229,24 +231,26 @@ impl Context {
         }
     }
 
-    /// Answers whoever has asked this shard.
+    /// Sends a response to the requesting shard.
     pub(crate) fn respond(&mut self, caller: Caller, response: ShardResponse) {
         let (id, response) = (caller.id, Box::new(response));
         self.send_to(caller.from, Envelope::Response { id, response });
     }
 
-    /// Answers a caller of the API, wherever it waits.
+    /// Replies to an API caller on any shard.
     pub(crate) fn reply(&mut self, caller: Caller, reply: Reply) {
         self.respond(caller, ShardResponse::Reply(reply));
     }
 
-    /// Another leads the slot: the caller is told, and asks again.
+    /// Rejects a request because this shard is not the leader. The caller gets a leader hint and
+    /// retries.
     pub(crate) fn refuse_as_follower(&mut self, caller: Caller, slot: SlotId) {
         self.tell_leader(slot, caller.from);
         self.reply(caller, Reply::Failed(Failure::NoLeader));
     }
 
-    /// A response has come. `Err`: nobody waits for it. `Ok(None)`: the request is made again.
+    /// Matches a response to its request. `Err`: no such request is pending. `Ok(None)`: the
+    /// request will be retried.
     pub(crate) fn take_response(
         &mut self,
         id: u64,
@@ -263,7 +267,7 @@ impl Context {
             )
         );
         if refused {
-            // One that is repeated already has its response on the way.
+            // Do not postpone a retry that is already scheduled.
             if open.due_ms.is_none() {
                 let due_ms = self.now.mono_ms + RETRY_MS;
                 (open.due_ms, open.refused) = (Some(due_ms), true);
@@ -286,7 +290,7 @@ impl Context {
         }))
     }
 
-    /// A request that has waited too long, with what its requester is told.
+    /// Removes one timed-out request, and returns it with a failure response.
     pub(crate) fn take_overdue_request(&mut self) -> Option<FinishedRequest> {
         let now = self.overdue_ms();
         while let Some((due, id)) = self.routing.requests.deadlines.front().copied() {
@@ -317,10 +321,10 @@ impl Context {
         None
     }
 
-    /// These slots have a new leader, or its links came up.
+    /// Retransmits the requests to Raft groups whose leader changed or reconnected.
     ///
-    /// The preceding announcement erases logins that are in flight, so a response to an earlier transmission must not
-    /// complete one (G8). They get new IDs, which are returned.
+    /// The preceding announcement erases logins that are in flight, so a response to an earlier
+    /// transmission must not complete one (G8). They get new IDs, which are returned.
     pub(crate) fn repeat_requests(&mut self, slots: &Set<SlotId>) -> Vec<(ConnId, u64)> {
         let mut logins = Vec::new();
         let open = self.routing.requests.open.iter();

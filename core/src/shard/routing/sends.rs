@@ -1,9 +1,10 @@
-//! Sends of this shard's sessions and API, kept until they are answered.
+//! Sends from this shard's sessions and API, retained until the leader responds.
 //!
-//! Per slot they are numbered and go out in order. After a refusal, a lost link or a change of
-//! leader all that have no answer go out again, in order, under the next epoch; the leader takes
-//! nothing of an epoch after it has refused something of it. So pipelined sends keep their order,
-//! and what was stored already is found by its client number or its message id (G4, G6).
+//! Sends are numbered and transmitted in order per Raft group. After a retry request, link failure
+//! or leader change, all unanswered sends are retransmitted in order under the next epoch. Once the
+//! leader has requested a retry, it accepts nothing more from that epoch. Pipelined sends therefore
+//! keep their order, and those already stored are deduplicated by client message number or message
+//! ID (G4, G6).
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -34,33 +35,33 @@ const STILL_SLOW_US: u64 = 100_000;
 const LARGE_WINDOW_MS: u64 = 250;
 const LARGE_WINDOW_MIN: usize = 1 << 20;
 
-/// A send that waits for its answer.
+/// A send that awaits its response.
 #[derive(Debug)]
 struct Kept {
     task: Arc<SendTask>,
     deadline_ms: u64,
-    /// When it came, `Now::mono_us`.
+    /// The arrival time (`Now::mono_us`).
     since_us: u64,
     transmissions: u32,
 }
 
-/// Sends to one slot.
+/// The pending sends to one Raft group.
 #[derive(Debug)]
 struct ToSlot {
-    /// How often everything was sent.
+    /// The number of times the queue has been retransmitted.
     epoch: u32,
-    /// The number of the first in the queue.
+    /// The number of the first send in `queue`.
     first: u64,
-    /// The number of the one that went out last in this epoch.
+    /// The number of the last send transmitted in this epoch.
     last: Option<u64>,
-    /// `None`: answered out of turn.
+    /// `None` marks a send that was answered out of order.
     queue: VecDeque<Option<Kept>>,
-    /// When all go out again; nothing goes out before.
+    /// The next retransmission time. Nothing is transmitted until then.
     due_ms: Option<u64>,
     delay_ms: u64,
 }
 
-/// Everything that waits.
+/// All pending sends of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Sends {
     slots: SlotMap<ToSlot>,
@@ -69,7 +70,7 @@ pub(crate) struct Sends {
     /// Bytes of large payloads in flight, and recently stored.
     large_size: usize,
     large_stored: Meter<LARGE_WINDOW_MS>,
-    /// How long the last of them took.
+    /// The latency of the most recently stored large payload.
     large_latency_us: u64,
     congested_until_ms: u64,
 }
@@ -120,7 +121,7 @@ impl ToSlot {
 }
 
 impl Routing {
-    /// Sends without an answer.
+    /// The number of pending sends.
     pub(crate) fn send_count(&self) -> usize {
         self.sends.count
     }
@@ -129,20 +130,20 @@ impl Routing {
         self.sends.size
     }
 
-    /// Sessions that wait for an answer.
+    /// Connections that have a pending send.
     pub(crate) fn sessions_that_wait(&self) -> impl Iterator<Item = ConnId> {
         let kept = self.sends.slots.values().flat_map(|to| to.queue.iter().flatten());
         kept.filter_map(|kept| kept.task.origin.session()).map(|session| session.conn)
     }
 
-    /// Nothing goes out to a slot until it is settled.
+    /// Pauses sends to a Raft group until its route is re-established.
     pub(super) fn stop_sends_of(&mut self, slot: SlotId) {
         if let Some(state) = self.sends.slots.get_mut(&slot) {
             state.due_ms = Some(WHEN_TOLD);
         }
     }
 
-    /// A node can't be reached: what is kept for it waits.
+    /// Pauses sends to the Raft groups led by an unreachable node.
     pub(super) fn stop_sends(&mut self, node: NodeId) {
         let slots: Vec<SlotId> = self.sends.slots.keys().copied().collect();
         for slot in slots {
@@ -154,7 +155,7 @@ impl Routing {
 }
 
 impl Context {
-    /// Takes a message that wants to be sent.
+    /// Queues a message for its channel's leader.
     pub(crate) fn keep_send(
         &mut self,
         message: Message,
@@ -168,7 +169,8 @@ impl Context {
         self.keep(message, None, (recipients, trusted), origin);
     }
 
-    /// Takes one that a hook has judged. `original`: what its sender sends again, if that is another content.
+    /// Queues a message that has passed moderation. If the hook changed the payload, `original` is
+    /// the digest that a client retry would have.
     pub(crate) fn keep_judged(&mut self, message: Message, original: Option<u128>, origin: Origin) {
         self.keep(message, original, (None, false), origin);
     }
@@ -180,7 +182,7 @@ impl Context {
         (recipients, trusted): (Option<Vec<Name>>, bool),
         origin: Origin,
     ) {
-        // Sends of the API have been checked as requests.
+        // API sends were already checked as requests.
         if self.disk.rejects_writes && message.is_stored() {
             self.vars.rejected_by_disk += 1;
             return self.answer_sender(origin, message.id, 0, Code::DiskFull);
@@ -236,7 +238,7 @@ impl Context {
         }
     }
 
-    /// The slot's leader has answered.
+    /// Handles the leader's response to a send.
     pub(crate) fn on_sent(
         &mut self,
         slot: SlotId,
@@ -266,7 +268,8 @@ impl Context {
                 }
                 self.answer_sender(kept.task.origin, message_id, seq, code);
             }
-            // Also when its own time is over: nothing of this epoch is taken any more.
+            // Retry even if this send has timed out, because the leader accepts nothing more from
+            // this epoch.
             SendOutcome::Again => {
                 let current = epoch.incarnation == self.incarnation && epoch.count == state.epoch;
                 if !current || state.due_ms.is_some() {
@@ -280,7 +283,7 @@ impl Context {
         }
     }
 
-    /// Sends everything of a slot again.
+    /// Retransmits all pending sends to a Raft group in a new epoch.
     pub(crate) fn repeat_sends(&mut self, slot: SlotId) {
         let (incarnation, reachable) = (self.incarnation, self.routing.can_reach(slot));
         let Some(state) = self.routing.sends.slots.get_mut(&slot) else {
@@ -333,7 +336,7 @@ impl Context {
         }
     }
 
-    /// Senders that have waited too long are told; whether it was stored is not known.
+    /// Fails the sends that have timed out. They may or may not have been stored.
     pub(crate) fn answer_overdue_sends(&mut self) {
         if self.routing.sends.count == 0 {
             return;

@@ -16,7 +16,7 @@ use crate::{
 const SECOND: NodeId = NodeId(2);
 const THIRD: NodeId = NodeId(3);
 
-/// A shard beside two other nodes, the first of which leads the slot of "g".
+/// A shard with two peers, the first of which leads the Raft group of "g".
 fn follower() -> (Context, SlotId) {
     let mut ctx = context(Settings::default());
     let slot = ctx.slot_of("g");
@@ -36,7 +36,7 @@ fn keep(ctx: &mut Context, id: i64) {
     ctx.keep_send(Message { id, ..Message::example() }, None, false, origin);
 }
 
-/// The sends that have left since: to whom, and which time.
+/// The sends transmitted since the last call, with their destination and epoch.
 fn sent(ctx: &mut Context) -> Vec<(NodeId, Arc<SendTask>, u32)> {
     let sent = ctx.out.effects.drain(..).filter_map(|effect| match effect {
         Effect::Forward { to, envelope: Envelope::Send { task, epoch, .. }, .. } => {
@@ -70,7 +70,7 @@ fn what_has_no_answer_goes_to_the_next_leader_in_its_order() {
     assert_eq!(ctx.routing.send_count(), 3);
 }
 
-/// Names of the largest size in messages without content.
+/// Uses maximum-length names in messages with no payload.
 #[test]
 fn what_waits_for_another_node_is_bounded_with_its_names() {
     let (mut ctx, _) = follower();

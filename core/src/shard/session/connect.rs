@@ -1,4 +1,4 @@
-//! CONNECT and its answer (docs/protocol.md#log-in).
+//! CONNECT and CONNACK (docs/protocol.md#log-in).
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// How long one server key pair serves (issue of X25519 cost; keys of sessions stay independent).
+/// The lifetime of a server key pair. Reuse saves X25519 work; session keys remain independent.
 const SERVER_KEY_MS: u64 = 60_000;
 
 impl Sessions {
@@ -66,7 +66,7 @@ impl Sessions {
             let why =
                 "the uid is empty, too long, or holds @, # or &; or the device id is too long";
             ctx.log_refusal(Refused::Connect, uid, why);
-            // v2 says nothing to binary clients.
+            // WuKongIM v2 sends no response to binary clients.
             if let Some(id) = &rpc_id {
                 link.write(ctx, true, |out| jsonrpc::encode_error(out, Some(id), 0, why));
             }
@@ -116,7 +116,7 @@ impl Sessions {
         Flow::Pause
     }
 
-    /// The JWT of a CONNECT was looked at. If it is not good, it may still be a token that was stored.
+    /// Continues a login after JWT verification. An invalid JWT may still match a stored token.
     pub(crate) fn on_token_checked(
         &mut self,
         ctx: &mut Context,
@@ -129,7 +129,7 @@ impl Sessions {
         let Session::Authenticating(pending) = &mut entry.link.session else {
             return;
         };
-        // The place may have another connection by now.
+        // The table entry may have been reused by another connection.
         if entry.link.conn != conn {
             return;
         }
@@ -160,7 +160,7 @@ impl Sessions {
         }
     }
 
-    /// The user's slot has answered whether this connection may log in.
+    /// Completes a login with the presence owner's response.
     pub(crate) fn on_logged_in(
         &mut self,
         ctx: &mut Context,
@@ -240,7 +240,7 @@ impl Sessions {
 }
 
 impl Pending {
-    /// Asks the user's slot whether this connection may log in.
+    /// Sends the login request to the leader of the user's Raft group.
     fn ask(
         &mut self,
         ctx: &mut Context,
@@ -261,7 +261,7 @@ impl Pending {
 }
 
 impl Link {
-    /// The time of a CONNECT is over and its user's slot has not answered.
+    /// Rejects a CONNECT whose login request has timed out.
     pub(super) fn refuse_late_login(&mut self, ctx: &mut Context) {
         let session = std::mem::replace(&mut self.session, Session::Greeting);
         if let Session::Authenticating(pending) = &session {
@@ -270,7 +270,8 @@ impl Link {
         self.session = session;
     }
 
-    /// A client of JSON-RPC hears that it may try again. After a CONNACK that refuses, `wukongimjssdk` never does.
+    /// Rejects a login that may be retried. Only JSON-RPC clients get a response, because
+    /// `wukongimjssdk` never retries after a failed CONNACK.
     fn refuse_for_now(&mut self, ctx: &mut Context, pending: &Pending, why: &str) {
         ctx.log_refusal(Refused::Connect, &pending.uid, why);
         if pending.rpc_id.is_some() {
@@ -286,7 +287,8 @@ impl Link {
                 ctx.vars.jwts_refused.count(fault);
                 ctx.log_refusal(Refused::Connect, &pending.uid, fault.why());
             }
-            // The user's slot tells whom it was about, and may be on another node: this tells who guesses.
+            // The presence owner, possibly on another node, logs the uid. Log the address here to
+            // identify token guessing.
             let why = "it shows no token that lets it in";
             ctx.log_refusal(Refused::Connection, &self.peer.ip().to_string(), why);
         }

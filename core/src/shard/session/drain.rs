@@ -1,23 +1,24 @@
-//! The connections of a draining node go, one by one as they wait for nothing, in a cluster on to another node.
+//! Connection draining: clients are disconnected gradually, each once it has no pending send. In a
+//! cluster they reconnect to another node.
 
 use super::Sessions;
 use crate::{id::ConnId, map::Set, shard::context::Context};
 
-/// How long a draining node goes on taking what its clients send. Those that send without
-/// a pause would keep it from ever being idle.
+/// How long a draining node keeps accepting client sends. Without a limit, a continuous sender
+/// would keep it from becoming idle.
 const SERVE_MS: u64 = 500;
-/// How often it looks for clients that wait for nothing.
+/// The interval between scans for connections with no pending send.
 const LOOK_MS: u64 = 20;
-/// So many of them go at each look, or their share of the time if they are more: in a cluster they all come to
-/// the other nodes.
+/// Connections closed per scan, or more if needed to finish in time. Pacing spreads out the
+/// reconnections to other nodes.
 const LEAVE_COUNT: u64 = 64;
 
 #[derive(Debug)]
 pub(super) struct Leaving {
-    /// Whoever still is there goes then.
+    /// The deadline at which all remaining connections are closed.
     end_ms: u64,
     look_ms: u64,
-    /// How many go at one look.
+    /// The number of connections closed per scan.
     share: u64,
 }
 
@@ -28,7 +29,7 @@ impl Leaving {
 }
 
 impl Sessions {
-    /// Goes on serving for a moment, in a cluster through the next leaders.
+    /// Starts draining. Clients are served a little longer, in a cluster through the new leaders.
     pub(crate) fn begin_to_leave(&mut self, ctx: &Context) {
         let now = ctx.now.mono_ms;
         let looks = SERVE_MS / LOOK_MS;
@@ -36,12 +37,12 @@ impl Sessions {
         self.leaving = Some(Leaving { end_ms: now + SERVE_MS, look_ms: now, share });
     }
 
-    /// Whether clients are still to go.
+    /// Whether connections remain to be drained.
     pub(crate) fn are_leaving(&self) -> bool {
         self.leaving.is_some()
     }
 
-    /// Ends connections that wait for no answer, when it is time for it all of them.
+    /// Closes the next connections that have no pending send, or all connections at the deadline.
     pub(super) fn end_leaving(&mut self, ctx: &mut Context) {
         let now = ctx.now.mono_ms;
         let Some(leaving) = self.leaving.as_mut().filter(|leaving| leaving.look_ms <= now) else {

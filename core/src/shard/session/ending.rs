@@ -1,4 +1,4 @@
-//! How connections end: by their client, for silence, or because something else wants it.
+//! Closing connections: client disconnects, idle timeouts and kicks.
 
 use super::{Conn, Live, Session, Sessions};
 use crate::{
@@ -17,12 +17,13 @@ use crate::{
     },
 };
 
-/// A WebSocket gets a ping when nothing has come for so long. Gateways end what is silent for a minute, which is
-/// also how often the JavaScript SDK says something.
+/// A WebSocket is pinged after this much inactivity. Reverse proxies close connections that are
+/// idle for a minute, which is also the JavaScript SDK's heartbeat interval.
 const PING_MS: u64 = 50_000;
 
 impl Sessions {
-    /// The session must end; without a text the client may come again.
+    /// Closes a session. With a reason, a DISCONNECT is sent first; without one, the client may
+    /// reconnect.
     pub(crate) fn kick(&mut self, ctx: &mut Context, conn: ConnId, text: Option<&str>) {
         let Some(mut entry) = self.take_conn(conn) else {
             return;
@@ -39,15 +40,15 @@ impl Sessions {
         self.end(ctx, entry, why);
     }
 
-    /// These connections, and those of the users of these slots, missed something: they end, and their
-    /// clients come again and read.
+    /// Closes sessions that have missed pushes, so that their clients reconnect and resync: the
+    /// given connections, and those of users in the given Raft groups.
     pub(crate) fn end_out_of_step(
         &mut self,
         ctx: &mut Context,
         mut conns: Vec<ConnId>,
         slots: &[SlotId],
     ) {
-        // Only a change of leader is worth a look at all connections.
+        // Only a leader change justifies scanning all connections.
         if !slots.is_empty() {
             let of_slots = self.conns.iter().flatten().filter_map(|entry| {
                 let live = entry.link.session.live()?;
@@ -61,7 +62,8 @@ impl Sessions {
         }
     }
 
-    /// `/conn/kick` and `/conn/remove`: only a connection of that user.
+    /// Serves `/conn/kick` and `/conn/remove`. The connection is closed only if it belongs to
+    /// `uid`.
     pub(crate) fn end_connection(
         &mut self,
         ctx: &mut Context,
@@ -74,7 +76,7 @@ impl Sessions {
         }
     }
 
-    /// The socket is gone.
+    /// Handles a socket that has closed.
     pub(crate) fn close(&mut self, ctx: &mut Context, conn: ConnId) {
         self.read_final_frames(ctx, conn);
         if let Some(mut entry) = self.take_conn(conn) {
@@ -82,7 +84,7 @@ impl Sessions {
         }
     }
 
-    /// Ends every connection, without a frame: clients look for another node.
+    /// Closes every connection without a DISCONNECT, so that clients reconnect to another node.
     pub(crate) fn end_all(&mut self, ctx: &mut Context) {
         let conns: Vec<ConnId> = self.conns.iter().flatten().map(|entry| entry.link.conn).collect();
         for conn in conns {
@@ -90,7 +92,7 @@ impl Sessions {
         }
     }
 
-    /// The connection ends: what was written leaves first.
+    /// Closes a connection after flushing its buffered output.
     pub(super) fn end(&mut self, ctx: &mut Context, mut entry: Box<Conn>, why: CloseCode) {
         let start = ctx.out.bytes.len();
         entry.inbound.close(why, &mut ctx.out.bytes);
@@ -119,20 +121,21 @@ impl Sessions {
         };
         let (slot, session) = (ctx.slot_of(&uid), ctx.session(conn));
         ctx.send_to_slot(slot, Envelope::Left { session, uid: uid.clone() });
-        // Whoever is asked whether the user is still there has heard of the end.
+        // Queued after `Left`, so that the offline check does not see this session.
         if let Some(messages) = unacked {
             ctx.local.push_back(Task::Unacknowledged { uid, messages, lost: Some(conn) });
         }
     }
 
-    /// Silence: closes the connection, or says when to look again.
+    /// Closes the connection if it has timed out; otherwise re-arms its idle timer.
     pub(super) fn check_silence(&mut self, ctx: &mut Context, conn: ConnId) {
         let Some(mut entry) = self.take_conn(conn) else {
             return;
         };
         let (link, settings) = (&entry.link, &ctx.settings);
         let due = match &link.session {
-            // Bytes that never make a CONNECT hold a connection for a while only.
+            // A client cannot hold a connection open indefinitely by trickling an incomplete
+            // CONNECT.
             Session::Greeting => (link.active_mono_ms + settings.connect_ms)
                 .min(link.opened_mono_ms + 5 * settings.connect_ms),
             Session::Authenticating(_) => link.active_mono_ms + settings.auth_ms,
@@ -149,7 +152,7 @@ impl Sessions {
 }
 
 impl Session {
-    /// What the device of a user who is rung by pushes has not acknowledged.
+    /// Empties the unacknowledged queue. Returns its messages if they should raise offline events.
     fn take_unacked(&mut self, ctx: &mut Context) -> Option<Vec<SharedMessage>> {
         let live = self.live_mut()?;
         let messages = live.unacked.take_all(&mut ctx.unacked_size);
@@ -159,7 +162,7 @@ impl Session {
 }
 
 impl Conn {
-    /// Has the way to a silent browser used, and says when to look again.
+    /// Pings an idle WebSocket if that is due. Returns the time of the next check.
     fn keep_open(&self, ctx: &mut Context) -> u64 {
         let (now, link) = (ctx.now.mono_ms, &self.link);
         if link.transport == Transport::Tcp || link.session.live().is_none() {

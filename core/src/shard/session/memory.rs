@@ -1,5 +1,5 @@
-//! What a session remembers, in a cluster, of the messages that went through it: a home that moves
-//! or a leader that changes may have a message pushed twice, or after a newer one (G6, G8).
+//! A session's history of recent messages, kept only in a cluster. After a leader or presence owner
+//! change, a message may be pushed twice or after a newer one (G6, G8).
 
 use std::{borrow::Cow, collections::VecDeque};
 
@@ -10,34 +10,35 @@ use crate::{
     shard::{ids::ms_between, routing::KEPT_MS},
 };
 
-/// How many channels a session remembers.
+/// The maximum number of channels tracked per session.
 const CHANNELS_MAX: usize = 256;
-/// How many ids of messages without a place in a channel.
+/// The maximum number of IDs tracked for messages without a seq.
 const IDS_MAX: usize = 256;
-/// How many of its own messages regardless of their age. Further ones are kept while they may be redelivered.
+/// The number of the session's own messages tracked regardless of age. Further ones are tracked
+/// while they may be redelivered.
 const SENT_MIN: usize = 2_048;
 
-/// Where a push stands among those that a session has got.
+/// The position of a push relative to those that the session has received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
-    /// Nothing newer of its channel was pushed.
+    /// No newer message of its channel has been pushed.
     Next,
-    /// It was pushed before, or came from here.
+    /// The message was already pushed to, or sent by, this session.
     Again,
-    /// A newer one of its channel was pushed, and this one was not, as far as is known.
+    /// A newer message of its channel has been pushed, and there is no record of this one.
     Late,
 }
 
-/// How many seqs one block has.
+/// The number of seqs per bitmap block.
 const BLOCK: u64 = 128;
-/// Blocks before the newest: more than a channel's window.
+/// The number of blocks retained before the newest. They cover more than a channel's window.
 const OLDER_MAX: usize = 13;
 
-/// The last seqs of a channel that were pushed.
+/// A sliding bitmap of the seqs pushed for one channel.
 #[derive(Debug)]
 struct Pushed {
     highest: u64,
-    /// The block of `highest`. Bit `seq % BLOCK`: it was pushed.
+    /// The block containing `highest`. Bit `seq % BLOCK` is set if that seq was pushed.
     last: u128,
     /// The blocks before it, the newest at the end.
     older: VecDeque<u128>,
@@ -48,7 +49,7 @@ impl Pushed {
         Self { highest: seq, last: 1 << (seq % BLOCK), older: VecDeque::new() }
     }
 
-    /// Whether this one was, which is not above `highest`.
+    /// Whether `seq`, which must not exceed `highest`, was pushed.
     fn has(&self, seq: u64) -> bool {
         let block = match usize::try_from(self.highest / BLOCK - seq / BLOCK) {
             Ok(0) => Some(&self.last),
@@ -58,7 +59,7 @@ impl Pushed {
         block.is_some_and(|block| block >> (seq % BLOCK) & 1 != 0)
     }
 
-    /// One above `highest`.
+    /// Records a `seq` greater than `highest`.
     fn add(&mut self, seq: u64) {
         let ahead = usize::try_from(seq / BLOCK - self.highest / BLOCK).unwrap_or(usize::MAX);
         if ahead > OLDER_MAX {
@@ -77,22 +78,23 @@ impl Pushed {
     }
 }
 
-/// What one session remembers.
+/// The recent messages of one session.
 #[derive(Debug, Default)]
 pub(super) struct Memory {
-    /// Those pushed to last at the end, roughly.
+    /// Roughly ordered from oldest to newest.
     channels: Map<ChannelId, Pushed>,
-    /// Ids of messages that are known and have no bit.
+    /// IDs of seen messages that no bitmap covers.
     known: VecDeque<i64>,
-    /// Ids of the last messages that came from here, ascending: whoever delivers them again may
-    /// not know whose they are.
+    /// IDs of this session's recent sends, ascending. A redelivery may not identify the sending
+    /// session.
     sent: VecDeque<i64>,
-    /// `Now::mono_ms` when the last of these came.
+    /// The time of the last update (`Now::mono_ms`).
     last_ms: u64,
 }
 
 impl Memory {
-    /// Where this message stands in an order (see [`order_of`]); it counts as pushed if it is the next.
+    /// Classifies a message within its ordering key (see [`ordering_key`]), and records it as
+    /// pushed if it is in order.
     pub(super) fn push(
         &mut self,
         uid: &Name,
@@ -124,7 +126,7 @@ impl Memory {
         Order::Next
     }
 
-    /// The session has heard of a message otherwise.
+    /// Records a message that the client has learned of without a push.
     pub(super) fn know(&mut self, message_id: i64, now_ms: u64) {
         self.last_ms = now_ms;
         if self.known.len() >= IDS_MAX {
@@ -133,7 +135,7 @@ impl Memory {
         self.known.push_back(message_id);
     }
 
-    /// A message comes from here.
+    /// Records a message sent by this session.
     pub(super) fn sent(&mut self, message_id: i64, now_ms: u64) {
         self.last_ms = now_ms;
         let is_old = |first: &mut i64| ms_between(*first, message_id) > KEPT_MS;
@@ -141,19 +143,20 @@ impl Memory {
         self.sent.push_back(message_id);
     }
 
-    /// Whether the message came from here lately.
+    /// Whether this session sent the message recently.
     pub(super) fn has_sent(&self, message_id: i64) -> bool {
         self.sent.binary_search(&message_id).is_ok()
     }
 
-    /// Whether nothing has come for so long that nobody repeats anything any more.
+    /// Whether all recorded messages are too old to be redelivered.
     pub(super) fn is_over(&self, now_ms: u64) -> bool {
         self.last_ms + KEPT_MS < now_ms
     }
 }
 
-/// Under what the order of a message is remembered: its channel, or, since events have an order of
-/// their own in each stream, an id that no channel has. The same for all who get the message.
+/// The key under which a message's order is tracked, identical for all recipients. It is the
+/// channel, except that each stream orders its events separately, under an ID that no channel can
+/// have.
 pub(super) fn order_of(message: &Message) -> Cow<'_, ChannelId> {
     let (channel, client_msg_no) = (&message.channel, &message.client_msg_no);
     if message.is_event() {
@@ -227,7 +230,8 @@ mod tests {
     }
 
     proptest! {
-        /// What is next rises; what was pushed is never pushed again; nothing that rises is held up.
+        /// Accepted seqs strictly increase, none is pushed twice, and a higher seq is never held
+        /// back.
         #[test]
         fn pushes_leave_in_seq_order(seqs in prop::collection::vec(1_u64..4_000, 0..400)) {
             let mut memory = Memory::default();

@@ -1,14 +1,15 @@
-//! The connections of a shard: from bytes to frames to what they mean, and back (docs/protocol.md).
+//! A shard's client connections: frame decoding, session state and frame encoding
+//! (docs/protocol.md).
 //!
 //! ```text
 //!            CONNECT                 LoggedIn(ok)
-//!  Greeting ─────────► Authenticating ──────────► Live ───► (gone)
-//!     │ deadline, anything else │ refused: CONNACK   │ idle, bad frame, kick
-//!     └────────► (gone) ◄───────┘                    └────► (gone)
+//!  Greeting ─────────► Authenticating ──────────► Live ───► (closed)
+//!     │ timeout, other frame    │ rejected: CONNACK  │ idle, bad frame, kick
+//!     └───────► (closed) ◄──────┘                    └────► (closed)
 //! ```
-//! A connection that ends leaves the table at once; what was written before still leaves the
-//! socket ([`crate::effect::Effect::Close`]). CONNECT is in `connect`, SEND in `submit`, RECV in `push`
-//! and `repeat`, the ways out in `ending`.
+//! A closed connection leaves the table immediately, but its buffered output is still flushed
+//! ([`crate::effect::Effect::Close`]). CONNECT is handled in `connect`, SEND in `submit`, RECV in
+//! `push` and `retransmit`, and disconnection in `close`.
 
 mod connect;
 mod drain;
@@ -50,25 +51,24 @@ use crate::{
     },
 };
 
-/// The connections of this shard. Never knows a channel's state.
+/// The connections of this shard. Has no access to channel state.
 #[derive(Default)]
 pub(crate) struct Sessions {
     conns: Vec<Option<Box<Conn>>>,
     connection_count: u64,
     session_count: u64,
-    /// When to look whether a connection has been silent too long; one entry per connection, which
-    /// is set anew when it comes up.
+    /// Idle timers: one entry per connection, re-armed when it fires.
     silence: BinaryHeap<Reverse<(u64, ConnId)>>,
     server_key: Option<(u64, Arc<ServerKey>)>,
-    /// A draining node ends its clients' connections.
+    /// Set while a draining node is disconnecting its clients.
     leaving: Option<Leaving>,
     next_retry_scan_ms: u64,
-    /// The next place in `conns` for the retransmission scan in progress.
+    /// The next index in `conns` for the retransmission scan in progress.
     retry_cursor: Option<usize>,
     window: SendWindow,
-    /// SENDs whose keys are checked together.
+    /// SENDs whose message keys are verified as a batch.
     unchecked: Unchecked,
-    /// RECVs that are sealed together.
+    /// RECVs that are encrypted as a batch.
     batch: Batch,
 }
 
@@ -79,38 +79,38 @@ struct Conn {
     link: Link,
 }
 
-/// Everything but the reader.
+/// A connection's state apart from its frame reader.
 #[derive(Debug)]
 struct Link {
     conn: ConnId,
     transport: Transport,
     peer: SocketAddr,
-    /// The peer may still tell, once, for whom it speaks.
+    /// Whether the peer is a trusted proxy that may still report the client's address, once.
     may_name_client: bool,
-    /// `Now::mono_ms` of the accept and of the last bytes.
+    /// When the connection was accepted, and when it last received bytes (`Now::mono_ms`).
     opened_mono_ms: u64,
     active_mono_ms: u64,
-    /// When bytes came after a long silence last.
+    /// When the connection last became active after a long silence.
     woke_mono_ms: u64,
     traffic: Traffic,
-    /// Nothing more is read: it ends when its sends are answered.
+    /// Set when reading has stopped. The connection closes once its sends are acknowledged.
     ending: Option<CloseCode>,
     reading: Reading,
     session: Session,
 }
 
-/// Where a connection stands. Each state holds only what it may use.
+/// The phase of a connection. Each variant holds only the data valid in that phase.
 #[derive(Debug)]
 enum Session {
     /// Socket open; nothing but CONNECT is legal.
     Greeting,
-    /// The user's slot is asked; later frames wait in the reader.
+    /// The login request is in flight; later frames wait in the reader.
     Authenticating(Box<Pending>),
     /// Bound to a user and device.
     Live(Box<Live>),
 }
 
-/// What a CONNECT brought.
+/// The CONNECT parameters of a login in progress.
 #[derive(Debug)]
 struct Pending {
     uid: Name,
@@ -120,23 +120,23 @@ struct Pending {
     version: u8,
     client_timestamp: i64,
     keys: Option<Keys>,
-    /// The request to answer; `None` on binary connections.
+    /// The JSON-RPC request ID; `None` on binary connections.
     rpc_id: Option<RpcId<'static>>,
-    /// The number of the request that asks whether the user may log in; 0: its JWT is looked at first.
+    /// The ID of the login request; 0 while the JWT is being verified.
     login: u64,
     jwt: Jwt,
 }
 
-/// What is known of the JWT of a CONNECT.
+/// The verification state of a CONNECT's JWT.
 #[derive(Debug)]
 enum Jwt {
-    /// It has shown none, or none is taken.
+    /// The client sent no JWT, or JWTs are not accepted.
     None,
-    /// It is being checked.
+    /// Verification is in progress.
     Shown(Name),
-    /// The session may last until then, `Now::mono_ms`.
+    /// The session expires at `until_ms` (`Now::mono_ms`).
     Good { until_ms: u64 },
-    /// It does not let in. It may still be a token that was stored.
+    /// Not a valid JWT, but it may still match a stored token.
     Bad(TokenFault),
 }
 
@@ -147,7 +147,7 @@ struct Keys {
     salt: [u8; SALT_SIZE],
 }
 
-/// A proven session.
+/// An authenticated session.
 #[derive(Debug)]
 struct Live {
     uid: Name,
@@ -159,22 +159,23 @@ struct Live {
     framing: Framing,
     cipher: Option<Cipher>,
     send_ban: bool,
-    /// The device has no positions of its own in commands: so the leader of its user has said in this term.
+    /// The term in which the user's leader reported that this device has no command cursors of its
+    /// own.
     unnamed_in: Option<u64>,
-    /// When it began, by `Now::clock_ms`.
+    /// The start time (`Now::clock_ms`).
     since_ms: i64,
     /// When its JWT expires, by `Now::mono_ms`.
     until_ms: u64,
-    /// In a cluster, what went through it.
+    /// Recently pushed and sent messages; tracked only in a cluster.
     memory: Option<Box<Memory>>,
     unacked: UnackedQueue,
     /// `None` until it sends by JSON-RPC.
     rpc_sends: Option<Box<RpcSends>>,
-    /// Sends without answer.
+    /// The number of unacknowledged sends.
     waiting: u32,
     /// Their bytes in the send window.
     waiting_size: u32,
-    /// The second in which sends are counted, and how many there were.
+    /// The current second of the per-connection rate limit, and the sends counted in it.
     send_second: u32,
     sends: u32,
 }
@@ -196,22 +197,22 @@ impl Session {
 }
 
 impl Live {
-    /// Whether it is of a device by which its user can be reached: what that does not acknowledge is told.
+    /// Whether this is a master device. Messages that it does not acknowledge raise offline events.
     fn is_master(&self) -> bool {
         self.device_level == Device::MASTER
     }
 
-    /// Whether a send has no answer yet.
+    /// Whether any send is unacknowledged.
     fn waits(&self) -> bool {
         self.waiting > 0
     }
 
-    /// What it remembers, to be added to.
+    /// The push history, created on first use.
     fn memory(&mut self) -> &mut Memory {
         self.memory.get_or_insert_default()
     }
 
-    /// Gives back the memory of a session at which nothing has come for long.
+    /// Frees the push history of a session that has been inactive for long enough.
     fn forget_old(&mut self, now_ms: u64) {
         self.memory.take_if(|memory| memory.is_over(now_ms));
     }
@@ -236,7 +237,7 @@ impl Traffic {
 }
 
 impl Sessions {
-    /// A socket was accepted.
+    /// Registers an accepted socket.
     pub(crate) fn open(&mut self, ctx: &Context, conn: ConnId, port: Port, peer: SocketAddr) {
         let transport = match port {
             Port::Tcp => Transport::Tcp,
@@ -278,7 +279,8 @@ impl Sessions {
         }
     }
 
-    /// Whether the device of a session has positions of its own in commands.
+    /// Records the term in which the session's device was found to have no command cursors; `None`
+    /// once it has some.
     pub(crate) fn set_unnamed(&mut self, conn: ConnId, in_term: Option<u64>) {
         if let Some(Some(entry)) = self.conns.get_mut(conn.place())
             && entry.link.conn == conn
@@ -292,7 +294,7 @@ impl Sessions {
         self.silence.push(Reverse((due_ms, conn)));
     }
 
-    /// Looks after connections that have been silent for long.
+    /// Runs the idle, drain and retransmission timers.
     pub(crate) fn on_time(&mut self, ctx: &mut Context) {
         while let Some(Reverse((due, conn))) = self.silence.peek().copied() {
             if due > ctx.now.mono_ms {
@@ -308,7 +310,7 @@ impl Sessions {
         }
     }
 
-    /// When something is due though nothing happens.
+    /// The earliest timer deadline.
     pub(crate) fn wake_at_ms(&self) -> Option<u64> {
         let silence = self.silence.peek().map(|Reverse((due, _))| *due);
         let leaving = self.leaving.as_ref().map(Leaving::due_ms);
@@ -324,7 +326,7 @@ impl Sessions {
         self.find(conn).is_some()
     }
 
-    /// All sessions, as their users' slots should know them.
+    /// All sessions, in the form announced to presence owners.
     pub(crate) fn announced(&self, ctx: &Context) -> impl Iterator<Item = Announced> {
         let clock_ms = ctx.now.clock_ms();
         self.conns.iter().flatten().filter_map(move |entry| entry.link.announced(clock_ms))
@@ -361,7 +363,7 @@ impl Link {
     fn write_frame(&mut self, ctx: &mut Context, frame: &Frame<'_>) {
         let version = self.session.live().map_or(frame::VERSION_LATEST, |live| live.version);
         self.write(ctx, false, |out| {
-            // A text that is too long for its field leaves nothing behind.
+            // If a string is too long for its field, nothing is written.
             let _ = encode(frame, version, out);
         });
     }
@@ -380,7 +382,7 @@ impl Link {
         ctx.out.push_write(self.conn, range);
     }
 
-    /// The session as its user's slot should know it, at this time of `Now::clock_ms`.
+    /// The announcement of this session to its presence owner, as of `clock_ms`.
     fn announced(&self, clock_ms: i64) -> Option<Announced> {
         let live = self.session.live()?;
         Some(Announced {
@@ -415,7 +417,8 @@ impl Link {
 }
 
 impl Outbox {
-    /// Adds bytes for a connection; bytes that follow its last write directly extend it.
+    /// Queues a write, merging it with the previous effect if that is an adjacent write to the same
+    /// connection.
     fn push_write(&mut self, conn: ConnId, range: Range<usize>) {
         if let Some(Effect::Write { conn: last, range: written }) = self.effects.last_mut()
             && *last == conn
@@ -432,7 +435,7 @@ impl Outbox {
 mod tests {
     use super::*;
 
-    /// Every connection has one of each. The bounds are sizes of the allocator's blocks.
+    /// Every connection has one of each. The limits are allocator size classes.
     #[test]
     fn an_idle_connection_stays_small() {
         let sizes = [size_of::<Conn>(), size_of::<Live>()];

@@ -1,4 +1,4 @@
-//! RECV and EVENT: from a message to the bytes that each of its receivers gets (docs/protocol.md#recv).
+//! RECV and EVENT: encodes a message for each of its recipients (docs/protocol.md#recv).
 
 use std::ops::Range;
 
@@ -23,19 +23,20 @@ use crate::{
     },
 };
 
-/// The first protocol version that knows EVENT (docs/protocol.md#event).
+/// The first protocol version that supports EVENT (docs/protocol.md#event).
 const EVENT_VERSION_MIN: u8 = 5;
 
 /// While the shard is over its budget for unacknowledged RECVs, each connection shrinks towards these limits.
 const RESERVED_COUNT: usize = 64;
 const RESERVED_SIZE: usize = 256 << 10;
 
-/// The packet that was written last, for the next receiver of the same message. A plain one stands in the outbox once for
-/// all. An encrypted one is copied while it is blank, so the batch must not be sealed in between.
+/// The last packet written, reused for the next recipient of the same message. A plaintext packet
+/// is shared in the outbox. An encrypted one is copied before encryption, so the batch must not be
+/// sealed in between.
 #[derive(Default)]
 pub(super) struct Last(Option<(Form, Range<usize>)>);
 
-/// What two receivers must have in common to get the same bytes.
+/// The properties that two recipients must share to receive identical bytes.
 #[derive(PartialEq, Eq, Clone, Copy)]
 struct Form {
     json: bool,
@@ -52,7 +53,8 @@ impl Last {
 }
 
 impl Sessions {
-    /// Writes a message to connections of this shard, which are some of the `sharers` that get it here.
+    /// Writes a message to local connections. `sharers` is the total number of its recipients on
+    /// this shard.
     pub(crate) fn push(
         &mut self,
         ctx: &mut Context,
@@ -76,7 +78,7 @@ impl Sessions {
             let Some(live) = entry.link.session.live_mut() else {
                 continue;
             };
-            // Another node, or another leader, may have sent it already, or newer ones.
+            // Another node or leader may already have pushed this message or newer ones.
             if let Some(order) = &order {
                 let memory = live.memory.get_or_insert_default();
                 match memory.push(&live.uid, message, order, ctx.now.mono_ms) {
@@ -115,19 +117,20 @@ impl Sessions {
         if self.batch.is_full() {
             self.seal(ctx);
         }
-        // Out of order a session gets nothing: its client comes again and reads (G6, G8).
+        // Never push out of order: close the session so that its client reconnects and resyncs (G6,
+        // G8).
         self.end_out_of_step(ctx, late, &[]);
     }
 
-    /// Completes the RECVs that were written.
+    /// Encrypts the RECVs written so far.
     pub(crate) fn seal(&mut self, ctx: &mut Context) {
         self.batch.seal(&mut ctx.out.bytes);
     }
 }
 
 impl Live {
-    /// Lets go of RECVs without RECVACK, if they are too many. A main device that has so many and says
-    /// nothing is as good as away: the receiver of webhooks is told of them.
+    /// Drops the oldest unacknowledged RECVs that exceed the limits. A silent master device with
+    /// such a backlog counts as offline, so the dropped messages raise offline events.
     fn shrink_unacked(&mut self, ctx: &mut Context, is_silent: bool, is_over_budget: bool) {
         let (mut count_max, mut size_max) =
             (ctx.settings.unacked_count_max, ctx.settings.unacked_size_max);
@@ -147,7 +150,7 @@ impl Live {
     }
 }
 
-/// What a RECV tells a receiver besides key and payload.
+/// The fields of a RECV other than its message key and payload.
 fn head_of<'a>(message: &'a Message, receiver: &str) -> RecvHead<'a> {
     let mut flags = Flags::from_bits(message.flags);
     flags.dup = false;
@@ -169,8 +172,8 @@ fn head_of<'a>(message: &'a Message, receiver: &str) -> RecvHead<'a> {
     }
 }
 
-/// Writes a RECV; `None` if it cannot be encoded for this receiver. Returns its bytes. What is encrypted is
-/// left to the batch.
+/// Writes a RECV and returns its size, or `None` if it cannot be encoded for this recipient.
+/// Encryption is deferred to the batch.
 pub(super) fn write_recv(
     out: &mut Outbox,
     conn: ConnId,
@@ -223,7 +226,7 @@ pub(super) fn write_recv(
     Some(size)
 }
 
-/// Writes an EVENT; nothing to clients that do not know it. Returns its bytes.
+/// Writes an EVENT and returns its size. Clients that do not support EVENT are skipped.
 fn write_event(
     out: &mut Outbox,
     conn: ConnId,
@@ -234,7 +237,7 @@ fn write_event(
     if !live.json && live.version < EVENT_VERSION_MIN {
         return None;
     }
-    // The same in all versions that know it.
+    // The encoding is the same in all versions that support it.
     let (json, framing) = (live.json, live.framing);
     let form = Form { json, is_encrypted: false, version: 0, framing, own: false };
     if let Some(range) = last.of(form) {
@@ -259,7 +262,7 @@ fn write_event(
     Some(size)
 }
 
-/// Writes a packet; one that `put` refuses leaves nothing behind.
+/// Writes a packet, discarding partial output if `put` fails.
 fn write(
     out: &mut Outbox,
     conn: ConnId,

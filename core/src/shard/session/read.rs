@@ -1,4 +1,4 @@
-//! From bytes to frames and requests, and to whoever handles each.
+//! Decodes incoming bytes into frames and JSON-RPC requests, and dispatches them.
 
 use super::{
     Conn, Link, Live, Session, Sessions,
@@ -18,25 +18,26 @@ use crate::{
     },
 };
 
-/// Bytes that may wait for the answer to CONNECT; a connection that sends more is closed.
+/// The maximum bytes buffered while a login is pending. A connection that sends more is closed.
 const WAITING_SIZE_MAX: usize = 2 * frame::FRAME_SIZE_MAX;
 
-/// Bytes that may come until CONNECT is complete, cookies of a browser's upgrade among them.
+/// The maximum bytes accepted up to the end of CONNECT, including the cookies of a WebSocket
+/// upgrade.
 const STRANGER_SIZE_MAX: usize = HEAD_SIZE_MAX;
 
-/// What reading goes on with.
+/// The read loop's next action after a frame.
 pub(super) enum Flow {
     Next,
     /// Later frames wait.
     Pause,
-    /// What was written leaves, then the socket closes.
+    /// Flush buffered output, then close the socket.
     Close(CloseCode),
-    /// What came cannot be read: the same, once the sends before it are answered.
+    /// The input is malformed: close once the preceding sends are acknowledged.
     Broken(CloseCode),
 }
 
 impl Sessions {
-    /// Bytes have come.
+    /// Processes bytes received on a connection.
     pub(crate) fn read(&mut self, ctx: &mut Context, conn: ConnId, bytes: &mut [u8]) {
         let Some(mut entry) = self.take_conn(conn) else {
             return;
@@ -67,7 +68,7 @@ impl Sessions {
         }
     }
 
-    /// Reads frames until none is whole, the connection must wait, or it ends.
+    /// Reads frames until no complete one remains, or the connection pauses or closes.
     pub(super) fn read_frames(
         &mut self,
         ctx: &mut Context,
@@ -77,7 +78,7 @@ impl Sessions {
         let Conn { inbound, link } = &mut *entry;
         let mut feed = inbound.feed(bytes);
         let flow = loop {
-            // A packet that is taken is gone: what must wait is not taken.
+            // Decoding consumes a packet, so check for a pause first.
             if matches!(link.session, Session::Authenticating(_)) {
                 break Flow::Pause;
             }
@@ -119,7 +120,7 @@ impl Sessions {
                         client_seq: Some(seq), ..
                     }) = error
                     {
-                        // Those before it are answered first.
+                        // Earlier sends are answered first.
                         self.take_sends(ctx);
                         refuse_oversized(ctx, link, seq);
                     }
@@ -177,7 +178,8 @@ impl Sessions {
                 link.write_frame(ctx, &Frame::Pong);
                 Flow::Next
             }
-            // A server's frames and what v2 ignores (docs/protocol.md#frames).
+            // Server-to-client frames, and frames that WuKongIM v2 ignores
+            // (docs/protocol.md#frames).
             (
                 Session::Live(_),
                 Frame::Connect(_)
@@ -229,7 +231,8 @@ impl Sessions {
 }
 
 impl Link {
-    /// A peer that is trusted says for whom it speaks, or has said nothing until CONNECT: told once.
+    /// Fixes the client address of a connection from a trusted proxy, once: from the forwarded
+    /// address, or at CONNECT if there was none.
     pub(super) fn name_client(&mut self, ctx: &mut Context, told: Option<&Forwarded>) {
         if !std::mem::take(&mut self.may_name_client) {
             return;
@@ -242,7 +245,7 @@ impl Link {
     }
 }
 
-/// Somebody who has not said who it is must go.
+/// Logs the rejection of an unauthenticated connection.
 fn refuse_stranger(ctx: &mut Context, link: &Link, why: &str) {
     ctx.log_refusal(Refused::Connection, &link.peer.ip().to_string(), why);
 }

@@ -1,4 +1,4 @@
-//! RECVACK: what a client has got (docs/protocol.md#recvack).
+//! RECVACK handling (docs/protocol.md#recvack).
 
 use super::{Link, Live};
 use crate::{
@@ -17,14 +17,14 @@ use crate::{
     wire::frame::Flags,
 };
 
-/// A client that has been silent for so long may be asleep, and what it is sent waits for it in the
-/// network. Clients ping within a minute.
+/// A client that has been silent this long may be suspended, with its pushes buffered in the
+/// network. Clients ping at least once a minute.
 const SILENCE_MS: u64 = 30_000;
-/// Awake, it acknowledges within this time what has come.
+/// The time within which an active client acknowledges a push.
 const ACK_MS: u64 = 10_000;
 
 impl Link {
-    /// Bytes have come.
+    /// Records that bytes were received.
     pub(super) fn hear(&mut self, now_ms: u64) {
         if self.is_silent(now_ms) {
             self.woke_mono_ms = now_ms;
@@ -32,13 +32,13 @@ impl Link {
         self.active_mono_ms = now_ms;
     }
 
-    /// Whether the client may be asleep, or out of reach.
+    /// Whether the client may be suspended or unreachable.
     pub(super) fn is_silent(&self, now_ms: u64) -> bool {
         now_ms >= self.active_mono_ms + SILENCE_MS
     }
 
-    /// The client would have acknowledged by now whatever was written up to then: if it has not, that
-    /// was lost. Repeated to one that sleeps, a message would be there several times when it wakes up.
+    /// The cutoff for retransmission: an unacknowledged push written by this time is presumed lost.
+    /// Retransmitting to a suspended client would deliver duplicates when it wakes.
     pub(super) fn read_until_ms(&self, now_ms: u64) -> u64 {
         if self.woke_mono_ms > 0 && now_ms < self.woke_mono_ms + ACK_MS {
             0
@@ -50,8 +50,9 @@ impl Link {
     }
 }
 
-/// A client has a message. A command that a master device has got need not be fetched any more: the
-/// user's position moves, and the device's own if it has one. If that is lost, the command comes again.
+/// Handles a RECVACK. A command message acknowledged by a master device need not be fetched again,
+/// so the user's cursor advances, as does the device's own if it has one. If that update is lost,
+/// the message is delivered again.
 pub(super) fn on_recvack(ctx: &mut Context, link: &mut Link, (flags, message_id): (Flags, i64)) {
     ctx.vars.recvacks += 1;
     let Some(live) = link.session.live_mut().filter(|_| !flags.no_persist) else {
@@ -74,8 +75,8 @@ pub(super) fn on_recvack(ctx: &mut Context, link: &mut Link, (flags, message_id)
     }
 }
 
-/// The device may have positions of its own, too. Where it has none, its session asks once for each leader of
-/// its user.
+/// Advances the device's own command cursor. If it has none, the session stops trying until the
+/// user's leader changes.
 fn acknowledge_on_device(ctx: &mut Context, conn: ConnId, live: &Live, message: &Message) {
     let channel = &message.channel;
     if ctx.format < 3

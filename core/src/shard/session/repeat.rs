@@ -6,7 +6,8 @@ use super::{
 };
 use crate::{shard::context::Context, wire::crypto::Batch};
 
-/// The work of one step, in bytes. A RECV counts its message, and visiting a connection [`VISIT_COST`].
+/// The work of one turn, in bytes. A RECV counts its message, and visiting a connection
+/// [`VISIT_COST`].
 const SLICE_COST: usize = 64 << 10;
 const VISIT_COST: usize = 32;
 

@@ -1,5 +1,5 @@
-//! SEND and SENDACK: from a frame to a message for the channel's slot, and back
-//! (docs/protocol.md#send).
+//! SEND and SENDACK: turns a frame into a message for the channel's Raft group, and reports the
+//! result (docs/protocol.md#send).
 
 use std::{collections::VecDeque, net::IpAddr};
 
@@ -24,17 +24,17 @@ use crate::{
     },
 };
 
-/// So many SENDs go on at once, at most.
+/// The maximum number of SENDs verified in one batch.
 const SENDS_MAX: usize = 64;
 
-/// SENDs that were read and are to go on, in their order, when their keys are checked.
+/// Decoded SENDs, in order, that await verification of their message keys.
 #[derive(Debug, Default)]
 pub(super) struct Unchecked {
     sends: Vec<Opened>,
     keys: Checks,
 }
 
-/// JSON-RPC sends of a session that wait for their result: each has a number, and the id of its request.
+/// A session's pending JSON-RPC sends. Maps a local number to each request ID.
 #[derive(Debug, Default)]
 pub(super) struct RpcSends {
     ids: VecDeque<(u64, RpcId<'static>)>,
@@ -42,7 +42,7 @@ pub(super) struct RpcSends {
 }
 
 impl RpcSends {
-    /// Gives its number, which is never 0.
+    /// Registers a send and returns its number, which is never 0.
     fn add(&mut self, id: RpcId<'static>) -> u64 {
         self.last += 1;
         self.ids.push_back((self.last, id));
@@ -55,25 +55,25 @@ impl RpcSends {
     }
 }
 
-/// A SEND that was read.
+/// A decoded and decrypted SEND.
 #[derive(Debug)]
 struct Opened {
     message: Message,
     origin: Origin,
     code: Code,
-    /// Whether its key is among those to be checked.
+    /// Whether its message key is queued for verification.
     is_signed: bool,
-    /// Whose it is, if somebody judges it.
+    /// The sender's session, if hooks are active.
     judged_for: Option<Box<SenderSession>>,
 }
 
 impl Unchecked {
-    /// Whether more would not make it faster.
+    /// Whether a larger batch would be no faster.
     pub(super) const fn is_full(&self) -> bool {
         self.sends.len() >= SENDS_MAX || self.keys.is_full()
     }
 
-    /// The channel of the SEND before this one, if that went from the same user to the same person.
+    /// The previous SEND's channel, if it had the same sender and recipient.
     fn last_channel(&self, uid: &Name, send: &Send<'_>) -> Option<ChannelId> {
         let Message { channel, from, .. } = &self.sends.last()?.message;
         let is_same = from == uid
@@ -83,8 +83,8 @@ impl Unchecked {
     }
 }
 
-/// A SEND: when its key is checked, its message goes to the slot of its channel, or the sender hears why
-/// not ([`Sessions::take_sends`]).
+/// Decrypts a SEND and queues it for key verification. [`Sessions::submit_sends`] then routes or
+/// rejects it.
 pub(super) fn submit(
     ctx: &mut Context,
     link: &mut Link,
@@ -183,8 +183,8 @@ pub(super) fn submit_rpc(
     keep_or_refuse(ctx, message, (origin, code), judged_for);
 }
 
-/// A SEND that is larger than a frame may be, of which only the number was read. Without an answer its
-/// client would send it again after each connect.
+/// Rejects a SEND that exceeds the frame size limit; only its client seq was decoded. Without a
+/// SENDACK, the client would resend it after every reconnect.
 pub(super) fn refuse_oversized(ctx: &mut Context, link: &mut Link, client_seq: u32) {
     let session = ctx.session(link.conn);
     let Some(live) = link.session.live_mut() else {
@@ -203,7 +203,7 @@ fn count_message_in(ctx: &mut Context, link: &mut Link, size: usize) {
     }
 }
 
-/// The channel that a client means, as it is stored.
+/// Converts a client's channel ID to its stored form.
 fn stored_channel(uid: &str, channel_id: &str, channel_type: u8) -> ChannelId {
     let id: Name = match channel_type {
         kind::PERSON => person_channel(uid, channel_id).into(),
@@ -213,14 +213,15 @@ fn stored_channel(uid: &str, channel_id: &str, channel_type: u8) -> ChannelId {
     ChannelId { id, kind: channel_type }
 }
 
-/// Whether no channel can have the id that a client wrote.
+/// Whether a client-supplied channel ID is invalid.
 fn is_misnamed(ctx: &Context, channel_id: &str, channel_type: u8) -> bool {
     let is_nobody = channel_type == kind::PERSON
         && (channel_id.trim().is_empty() || has_special_char(channel_id));
     is_nobody || channel_id.len() > ctx.settings.channel_id_size_max
 }
 
-/// Sends a message to the slot of its channel, or first to whoever judges it, or answers why not.
+/// Routes a message to its channel's Raft group, through moderation if hooks are active, or rejects
+/// it.
 fn keep_or_refuse(
     ctx: &mut Context,
     message: Message,
@@ -246,7 +247,7 @@ fn keep_or_refuse(
 }
 
 impl Sessions {
-    /// Checks the keys of the SENDs that were read, and passes these on.
+    /// Verifies the message keys of the decoded SENDs, then routes them.
     pub(crate) fn take_sends(&mut self, ctx: &mut Context) {
         if self.unchecked.sends.is_empty() {
             return;
@@ -264,7 +265,7 @@ impl Sessions {
         }
     }
 
-    /// The outcome of a SEND.
+    /// Writes the SENDACK or JSON-RPC result of a send.
     pub(crate) fn acknowledge(
         &mut self,
         ctx: &mut Context,
@@ -294,7 +295,8 @@ impl Sessions {
                 ctx.vars.sends_refused_by.count(reason);
                 ctx.log_refusal(Refused::Send, &live.uid, reason.cause());
             }
-            // A send of another connection may have been repeated here: then the message is known.
+            // This may be a retry of a send from another connection, so the client already has the
+            // message.
             if ctx.routing.has_peers() && seq > 0 && !live.memory().has_sent(message_id) {
                 live.memory().know(message_id, ctx.now.mono_ms);
             }
@@ -316,7 +318,7 @@ impl Sessions {
 }
 
 impl Live {
-    /// For whoever judges what is sent, if anybody does.
+    /// The session details passed to hooks, if any is active.
     fn judged_for(&self, ctx: &Context, conn: ConnId) -> Option<Box<SenderSession>> {
         ctx.hooks.are_on().then(|| {
             let (device_flag, device_level) = (self.device_flag, self.device_level);
@@ -329,7 +331,8 @@ impl Live {
         })
     }
 
-    /// A message comes from here. Whether this session may send now, apart from any channel.
+    /// Records a new send, and checks the send ban and the rate limits that do not depend on the
+    /// channel.
     fn begin_send(&mut self, ctx: &mut Context, message_id: i64, address: IpAddr) -> Code {
         let now_ms = ctx.now.mono_ms;
         self.waiting += 1;

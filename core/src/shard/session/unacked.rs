@@ -5,20 +5,20 @@ use std::collections::VecDeque;
 
 use crate::message::SharedMessage;
 
-/// A RECV that waits.
+/// A RECV that awaits its RECVACK.
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) message: SharedMessage,
-    /// When it was written last, `Now::mono_ms`.
+    /// The time of the last transmission (`Now::mono_ms`).
     pub(super) pushed_ms: u64,
-    /// How often it was repeated.
+    /// The number of retransmissions.
     pub(super) tries: u8,
     /// Its bytes in the shard's budget.
     charge: u32,
 }
 
 impl Waiting {
-    /// One that is written now for the first time.
+    /// Creates the entry for a first transmission.
     pub(super) fn new(message: SharedMessage, charge: u32, now_ms: u64) -> Self {
         Self { message, pushed_ms: now_ms, tries: 0, charge }
     }
@@ -32,26 +32,28 @@ impl Waiting {
 /// How far an acknowledgement is searched for if its RECV has probably been dropped.
 const STALE_SEARCH: usize = 8;
 
-/// What a connection has not acknowledged. Methods keep `total`, the charges of all connections, up to date.
+/// A connection's unacknowledged pushes. Methods keep `total`, the charges of all connections, up
+/// to date.
 #[derive(Debug, Default)]
 pub(super) struct UnackedQueue {
     queue: VecDeque<Waiting>,
     lag: Option<Box<Lag>>,
-    /// Bytes of content.
+    /// Total payload bytes.
     size: usize,
 }
 
 /// State that only a client that is far behind needs.
 #[derive(Debug, Default)]
 struct Lag {
-    /// Repeated enough. They are kept until they are acknowledged, or told in the end.
+    /// Pushes that have exhausted their retries. They are retained until acknowledged or reported
+    /// as offline events.
     given_up: VecDeque<Waiting>,
     /// The highest message id dropped by [`UnackedQueue::shrink`].
     dropped_id: i64,
 }
 
 impl UnackedQueue {
-    /// How many wait.
+    /// The number of unacknowledged pushes.
     pub(super) fn count(&self) -> usize {
         self.queue.len() + self.lag.as_ref().map_or(0, |lag| lag.given_up.len())
     }
@@ -66,19 +68,19 @@ impl UnackedQueue {
         *total -= waiting.charge as usize;
     }
 
-    /// Adds one that was written just now.
+    /// Adds a push that was just written.
     pub(super) fn push(&mut self, waiting: Waiting, total: &mut usize) {
         self.charge(&waiting, total);
         self.queue.push_back(waiting);
     }
 
-    /// Adds one that is not repeated any more.
+    /// Adds a push that will not be retransmitted again.
     pub(super) fn give_up(&mut self, waiting: Waiting, total: &mut usize) {
         self.charge(&waiting, total);
         self.lag.get_or_insert_default().given_up.push_back(waiting);
     }
 
-    /// The client has the message, which is given back. Unknown ids are ignored.
+    /// Removes and returns an acknowledged message. Unknown IDs are ignored.
     pub(super) fn acknowledge(
         &mut self,
         message_id: i64,
@@ -107,7 +109,7 @@ impl UnackedQueue {
         Some(waiting.message)
     }
 
-    /// Removes the oldest, starting with those that are not repeated any more.
+    /// Removes the oldest push, starting with those that have exhausted their retries.
     fn pop_oldest(&mut self, total: &mut usize) -> Option<SharedMessage> {
         let given_up = self.lag.as_mut().and_then(|lag| lag.given_up.pop_front());
         let waiting = given_up.or_else(|| self.queue.pop_front())?;
@@ -115,7 +117,7 @@ impl UnackedQueue {
         Some(waiting.message)
     }
 
-    /// Gives back what was never acknowledged, oldest push first.
+    /// Removes and returns all messages, oldest push first.
     pub(super) fn take_all(&mut self, total: &mut usize) -> Vec<SharedMessage> {
         std::iter::from_fn(|| self.pop_oldest(total)).collect()
     }
@@ -124,7 +126,8 @@ impl UnackedQueue {
         self.count() > count_max || (self.size > size_max && self.count() > 1)
     }
 
-    /// Takes out the oldest until the rest is within the limits. Says how many of them would have been repeated.
+    /// Drops the oldest pushes until the rest fit the limits. Also returns how many of them still
+    /// had retries left.
     pub(super) fn shrink(
         &mut self,
         (count_max, size_max): (usize, usize),
@@ -141,7 +144,7 @@ impl UnackedQueue {
         (dropped, repeated - self.queue.len())
     }
 
-    /// Takes out the first, if it was written at this time or earlier.
+    /// Removes the first push if it was written at or before `pushed_ms`.
     pub(super) fn pop_due(&mut self, pushed_ms: u64, total: &mut usize) -> Option<Waiting> {
         let waiting = self.queue.pop_front_if(|first| first.pushed_ms <= pushed_ms)?;
         self.refund(&waiting, total);

@@ -16,9 +16,9 @@ const LATENCY_MS: u64 = 100;
 /// The smallest window of a shard, which covers slow disks and distant peers, and the smallest share of it.
 const WINDOW_MIN: usize = 1 << 20;
 const SHARE_MIN: usize = 1 << 10;
-/// What a send takes of the window beyond its payload.
+/// The window bytes charged per send in addition to its payload.
 const SEND_OVERHEAD: usize = 256;
-/// Connections resumed in one step.
+/// Connections resumed in one turn.
 const RESUMED_PER_STEP_MAX: usize = 64;
 
 /// Whether a connection's frames are processed.

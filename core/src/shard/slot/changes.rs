@@ -1,44 +1,44 @@
-//! Changes that were asked for lately, and what came of them.
+//! Caches the replies to recent write requests.
 //!
-//! Whoever asks goes on until it has an answer, and a link may hold a request back for seconds:
+//! A requester retries until it gets a reply, and a link may delay a request for seconds:
 //!
 //! ```text
-//! ask to add ann ─┬─► added, answered
-//!   (once more)   │   ask to remove ann ──► removed, answered
-//!                 └──────────────────────────────────────────► comes now, and must add nobody
+//! add ann ─┬─► added, replied
+//!  (retry) │   remove ann ──► removed, replied
+//!          └───────────────────────────────────► arrives late; must not add ann again
 //! ```
-//! So a change that was made is answered again, and not made again.
+//! A retry of a completed write therefore gets the cached reply and is not executed again.
 
 use std::collections::VecDeque;
 
 use crate::{map::Map, request::Reply, shard::routing::Caller};
 
-/// For how many times the time in which a request is repeated it is remembered.
+/// The lifetime of an entry, as a multiple of the request timeout.
 const KEPT_TIMES: u64 = 3;
-/// Changes that are remembered at most.
+/// The maximum number of cached requests.
 const COUNT_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// `None`: it is being made.
+    /// `None` while the write is in progress.
     known: Map<Caller, Option<Reply>>,
-    /// When each may be forgotten.
+    /// The expiry time of each entry, in order.
     begun: VecDeque<(u64, Caller)>,
 }
 
-/// What is to be done about a change that is asked for.
+/// The action to take for an incoming write request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// It is new.
+    /// The request is new.
     Make,
-    /// Its answer will come.
+    /// The request is in progress and will be answered.
     Wait,
-    /// It was made.
+    /// The request has already completed.
     Reply(Reply),
 }
 
 impl Changes {
-    /// A change is asked for, by somebody who repeats it for `request_ms`.
+    /// Registers a write request, which its caller may retry for `request_ms`.
     pub(crate) fn begin(&mut self, caller: Caller, now_ms: u64, request_ms: u64) -> Next {
         self.forget(now_ms);
         match self.known.get(&caller) {
@@ -52,7 +52,7 @@ impl Changes {
         }
     }
 
-    /// What came of it. One that failed may be asked for again.
+    /// Records the reply. Failures are not cached, so that they can be retried.
     pub(crate) fn end(&mut self, caller: Caller, reply: &Reply) {
         if let Reply::Failed(_) = reply {
             self.known.swap_remove(&caller);
@@ -61,7 +61,7 @@ impl Changes {
         }
     }
 
-    /// Forgets what nobody asks for any more.
+    /// Removes expired and excess entries.
     pub(crate) fn forget(&mut self, now_ms: u64) {
         while let Some((due_ms, caller)) = self.begun.front()
             && (*due_ms <= now_ms || self.begun.len() > COUNT_MAX)

@@ -1,8 +1,8 @@
-//! The window of remembered sends of one slot (G4). Deterministic: time is the entry's, and what
-//! falls out depends on the entries alone.
+//! A Raft group's deduplication window (G4). It is deterministic: time comes from the entries, and
+//! eviction depends only on them.
 //!
-//! Wall clocks jump, and the next leader's may be ahead of the last one's: the leader therefore
-//! widens the window that it writes into an entry by what it knows to be younger than that
+//! Wall clocks can jump, and a new leader's may be ahead of its predecessor's. The leader therefore
+//! widens the window that it writes into each entry to cover the records that it knows are recent
 //! ([`Dedupe::window`]).
 
 use std::{collections::VecDeque, hash::Hasher, hint::black_box};
@@ -19,27 +19,29 @@ use crate::{
     shard::routing::Caller,
 };
 
-/// Between two marks, at least.
+/// The minimum interval between two marks.
 const MARK_MS: u64 = 1_000;
 
-/// Remembered sends, oldest first.
+/// Recent sends, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Dedupe {
-    /// In one piece: they stay for minutes, and small ones would hold on to the memory around them.
+    /// One allocation: records live for minutes, and separate small allocations would fragment the
+    /// heap.
     records: VecDeque<Record>,
-    /// The entries that they came with. Records after the last are of the one that is being applied.
+    /// The entries that added the records. Records after the last span belong to the entry being
+    /// applied.
     entries: VecDeque<EntrySpan>,
-    /// How many have fallen out: the number of the first record.
+    /// The number of the first record, which equals the number evicted so far.
     first: u64,
-    /// Records before this number may be known by the client number alone.
+    /// Records before this number may have a digest that omits the payload.
     plain_until: u64,
-    /// By their digests.
+    /// The records indexed by digest.
     spots: HashTable<Spot>,
-    /// When this replica had applied which records, by `Now::mono_ms`. Not state.
+    /// Checkpoints of when this replica had applied which records (`Now::mono_ms`). Not replicated.
     marks: VecDeque<(u64, u64)>,
 }
 
-/// A send, and what it was answered.
+/// A send's digest and result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Record {
     digest: u128,
@@ -47,7 +49,7 @@ struct Record {
     seq: u64,
 }
 
-/// An entry with sends: one row.
+/// The records of one entry, which are stored as one row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct EntrySpan {
     index: u64,
@@ -56,12 +58,12 @@ struct EntrySpan {
     end: u64,
 }
 
-/// Where a record stands. Small, since a lookup meets many.
+/// A reference to a record. It is small because a lookup probes several.
 #[derive(Clone, Copy, Debug)]
 struct Spot {
-    /// The end of its digest.
+    /// The low 32 bits of the digest.
     hint: u32,
-    /// The end of its number.
+    /// The low 32 bits of the record number.
     number: u32,
 }
 
@@ -78,13 +80,14 @@ impl Spot {
         (number & 0xffff_ffff) as u32
     }
 
-    /// The table takes places from the low bits, and compares the high ones.
+    /// The table selects a bucket by the low bits and compares the high bits.
     fn hash(hint: u32) -> u64 {
         u64::from(hint) << 32 | u64::from(hint)
     }
 }
 
-/// The digest under which a send is remembered; with its content if that makes it another one.
+/// A send's deduplication digest. `content` is given if a different payload makes a different
+/// message.
 pub(crate) fn digest(
     channel: &ChannelId,
     sender: &str,
@@ -94,7 +97,7 @@ pub(crate) fn digest(
     let parts = [channel.id.as_bytes(), sender.as_bytes(), client_msg_no.as_bytes()];
     let parts = parts.into_iter().chain(content);
     let size = parts.clone().map(|part| size_of::<usize>() + part.len()).sum::<usize>();
-    // In one piece: many small ones take the hasher twice the time.
+    // Hash one buffer: many small writes take twice as long.
     let mut bytes = SmallVec::<[u8; 512]>::new();
     bytes.reserve_exact(1 + size);
     bytes.push(channel.kind);
@@ -107,10 +110,10 @@ pub(crate) fn digest(
     hasher.finish128().as_u128()
 }
 
-/// The same for a change that a shard has asked for.
+/// The deduplication digest of a shard's write request.
 pub(crate) fn digest_of_request(Caller { from, id }: Caller) -> u128 {
     let mut hasher = SipHasher13::new();
-    // No channel has such a length.
+    // No channel ID has this length, so the input cannot match a send's.
     hasher.write_u8(0);
     hasher.write_usize(usize::MAX);
     hasher.write_u64(from.node.0);
@@ -119,7 +122,8 @@ pub(crate) fn digest_of_request(Caller { from, id }: Caller) -> u128 {
     hasher.finish128().as_u128()
 }
 
-/// The same for a send without a client number: its message id. No text has such a length.
+/// The deduplication digest of a send without a client message number, based on its message ID. The
+/// `usize::MAX` marker cannot be a string length.
 pub(crate) fn digest_of_id(channel: &ChannelId, message_id: i64) -> u128 {
     let mut hasher = SipHasher13::new();
     hasher.write_u8(channel.kind);
@@ -139,7 +143,7 @@ impl Dedupe {
                 this.entries.push_back(EntrySpan { index, time_ms, end: this.next() });
             }
         }
-        // Which of them have their content in the digest is not written down.
+        // Stored records do not indicate whether their digest includes the payload.
         this.plain_until = this.next();
         this
     }
@@ -149,7 +153,7 @@ impl Dedupe {
         self.first + self.records.len() as u64
     }
 
-    /// This replica has applied an entry.
+    /// Records a checkpoint after this replica has applied an entry.
     pub(crate) fn mark(&mut self, mono_ms: u64) {
         let is_due = self.marks.back().is_none_or(|(last_ms, _)| last_ms + MARK_MS <= mono_ms);
         if is_due && !self.records.is_empty() {
@@ -157,8 +161,8 @@ impl Dedupe {
         }
     }
 
-    /// The window for an entry that is proposed now, at `unix_ms`: nothing falls out for its time
-    /// that this replica has had for less than `wanted.ms`.
+    /// The window for an entry proposed at `unix_ms`. It ensures that no record expires before this
+    /// replica has held it for `wanted.ms`.
     pub(crate) fn window(
         &mut self,
         wanted: DedupeWindow,
@@ -166,7 +170,7 @@ impl Dedupe {
         mono_ms: u64,
     ) -> DedupeWindow {
         let is_old = |(ms, _): &(u64, u64)| ms.saturating_add(wanted.ms) <= mono_ms;
-        // The last old mark stays: until the next one is old, it says what may go.
+        // Keep the newest expired mark: it bounds eviction until the next one expires.
         while self.marks.get(1).is_some_and(is_old) {
             self.marks.pop_front();
         }
@@ -179,14 +183,15 @@ impl Dedupe {
         DedupeWindow { ms: wanted.ms.max(u64::try_from(age_ms).unwrap_or(0)), ..wanted }
     }
 
-    /// Prefetches the parts of the table in which these digests would stand. The table has no call for it.
+    /// Prefetches the table memory for these digests. The table has no prefetch API.
     pub(crate) fn prefetch(&self, digests: impl Iterator<Item = u128> + Clone) {
         let hashes = digests.map(|digest| Spot::hash(Spot::hint_of(digest)));
-        // Its control bytes, by lookups: the processor does many of them at a time.
+        // Load the control bytes with dummy lookups, which the CPU overlaps.
         for hash in hashes.clone() {
             black_box(self.spots.find(hash, |_| black_box(true)));
         }
-        // Its buckets. Only a full one has an address, and of four in a row one mostly is.
+        // Prefetch the buckets. Only an occupied one has an address, and one in four consecutive
+        // buckets usually is.
         let mask = self.spots.num_buckets().wrapping_sub(1);
         for hash in hashes {
             let first = usize::try_from(hash).unwrap_or(0) & mask;
@@ -196,7 +201,7 @@ impl Dedupe {
         }
     }
 
-    /// The first message's id and seq.
+    /// The ID and seq of the original message, if this digest is a duplicate.
     pub(crate) fn find(&self, digest: u128) -> Option<(i64, u64)> {
         let record = self.at(self.spot_of(digest)?)?;
         Some((record.id, record.seq))
@@ -222,17 +227,17 @@ impl Dedupe {
         }
     }
 
-    /// Whether a send may be remembered by its client number alone.
+    /// Whether any record may have a digest that omits the payload.
     pub(crate) fn has_plain(&self) -> bool {
         self.first < self.plain_until
     }
 
-    /// The next record is such a send.
+    /// Marks the next record's digest as omitting the payload.
     pub(crate) fn expect_plain(&mut self) {
         self.plain_until = self.next() + 1;
     }
 
-    /// Makes a send of the entry that is being applied known at once, so that the next one meets it.
+    /// Records a send immediately, so that a duplicate within the same entry is detected.
     pub(crate) fn insert(&mut self, digest: u128, (id, seq): (i64, u64)) {
         if let Some(older) = self.spot_of(digest) {
             self.forget(older);
@@ -242,8 +247,8 @@ impl Dedupe {
         self.records.push_back(Record { digest, id, seq });
     }
 
-    /// Ends an entry: its sends become one row, and what is over time or count falls out. Returns
-    /// how many fell out before their time.
+    /// Finishes an entry: writes its records as one row, and evicts by age and count. Returns the
+    /// number of records evicted before their expiry.
     pub(crate) fn close_entry(
         &mut self,
         index: u64,
@@ -274,7 +279,7 @@ impl Dedupe {
             rows.push(Row::Dedupe { index: oldest.index, records: None });
         }
         if cut > 0 {
-            // A ring goes round all of its memory, which has just doubled when it is full.
+            // A ring buffer touches all of its capacity, which has just doubled if it was full.
             let room = count_max.saturating_add(count_max / 8);
             self.records.shrink_to(room);
             self.entries.shrink_to(room);
@@ -282,7 +287,7 @@ impl Dedupe {
         cut
     }
 
-    /// How many records stand before this number.
+    /// The number of records before record `number`.
     fn count_until(&self, number: u64) -> usize {
         usize::try_from(number - self.first).unwrap_or(usize::MAX)
     }
@@ -309,7 +314,7 @@ mod tests {
         DedupeWindow { count_max, ms: 100 }
     }
 
-    /// Nodes of all releases keep these digests, and compare them.
+    /// Digests are stored and compared across releases, so they must not change.
     #[test]
     fn a_digest_is_that_of_its_parts_one_by_one() {
         let channel = ChannelId::new("a@b", 1);
@@ -364,7 +369,7 @@ mod tests {
         assert_eq!((dedupe.records.len(), dedupe.records.capacity()), (64, 72));
     }
 
-    /// Numbers go on for ever, and only their ends are kept.
+    /// Record numbers grow without limit, but the index stores only their low 32 bits.
     #[test]
     fn the_newest_of_the_same_sends_is_known_until_it_falls_out() {
         let mut dedupe = Dedupe { first: u64::from(u32::MAX) - 1, ..Dedupe::default() };
@@ -393,11 +398,11 @@ mod tests {
         };
         assert_eq!(step(&mut dedupe, 1, 0, 0), [1]);
         assert_eq!(step(&mut dedupe, 2, 2_000, 2_000), [1, 2]);
-        // An hour ahead.
+        // The clock jumps an hour ahead.
         assert_eq!(step(&mut dedupe, 3, 3_603_000, 3_000), [1, 2, 3]);
         assert_eq!(step(&mut dedupe, 4, 3_605_500, 5_500), [2, 3, 4]);
         assert_eq!(step(&mut dedupe, 5, 3_607_500, 7_500), [3, 4, 5]);
-        // And back.
+        // The clock jumps back.
         assert_eq!(step(&mut dedupe, 6, 9_000, 9_000), [3, 4, 5, 6]);
     }
 

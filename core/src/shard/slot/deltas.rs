@@ -1,22 +1,22 @@
-//! Deltas of streams wait a moment for one another: an answer that is written word by word has dozens of them a second,
-//! and each alone would cost a commit of the log.
+//! Batches stream deltas briefly. A response streamed token by token produces dozens per second,
+//! and each would otherwise cost a log commit.
 
 use super::Slots;
 use crate::{entry::Command, id::SlotId, map::Set, shard::context::Context};
 
-/// How soon after deltas were released others are.
+/// The minimum interval between two releases of deltas.
 const PAUSE_MS: u64 = 5;
 
-/// Slots that have nothing but deltas to propose. What else is proposed of a slot takes them along.
+/// Raft groups that have only deltas to propose. Any other proposal in the group includes them.
 #[derive(Debug, Default)]
 pub(super) struct Deltas {
     pub(super) waiting: Set<SlotId>,
-    /// When all of them may be proposed.
+    /// The earliest time of the next release.
     due_ms: u64,
 }
 
 impl Slots {
-    /// Has deltas proposed whose time has come.
+    /// Releases the waiting deltas for proposal if the interval has elapsed.
     pub(super) fn release_deltas(&mut self, ctx: &Context) {
         let Deltas { waiting, due_ms } = &mut self.deltas;
         if !waiting.is_empty() && *due_ms <= ctx.now.mono_ms {
@@ -25,13 +25,13 @@ impl Slots {
         }
     }
 
-    /// When deltas are to be proposed though nothing else happens.
+    /// The deadline for proposing the waiting deltas.
     pub(crate) fn deltas_due_ms(&self) -> Option<u64> {
         (!self.deltas.waiting.is_empty()).then_some(self.deltas.due_ms)
     }
 }
 
-/// Whether a command is a delta of a stream.
+/// Whether a command is a stream delta.
 pub(super) fn is_delta(command: &Command) -> bool {
     let event = if let Command::AppendEvent(append) = command {
         &append.event

@@ -1,5 +1,5 @@
-//! The slots of this shard: what is proposed, what is committed and not yet applied, what other
-//! slots still have to take over. Channels and users are in the store.
+//! The Raft group replicas on this shard: proposals, committed entries awaiting apply, and the
+//! outbox to other Raft groups. Channel and user state is in the `cache` module.
 
 mod apply;
 mod changes;
@@ -46,11 +46,11 @@ use crate::{
     row::SlotRows,
 };
 
-/// The slots of this shard. Never knows a socket or a session.
+/// All replicas on this shard. Has no access to sockets or sessions.
 #[derive(Debug)]
 pub(crate) struct Slots {
     by_id: SlotMap<Slot>,
-    /// Slots whose accumulator may be flushed at the end of this step.
+    /// Raft groups whose accumulator may be flushed at the end of this turn.
     dirty: Set<SlotId>,
     deltas: Deltas,
     /// Marks this shard's own entries, see [`crate::entry::EntryHead`].
@@ -58,51 +58,51 @@ pub(crate) struct Slots {
     changes: Changes,
     later_rows: LaterRows,
     later_entries: LaterEntries,
-    /// Bytes handed to the store's writer that it has not taken over.
+    /// Bytes queued for the state writer that it has not yet consumed.
     state_queue_size: usize,
 }
 
-/// Who waits for one command of an entry.
+/// The component waiting for one command of an entry.
 #[derive(Debug)]
 pub(crate) enum Waiter {
-    /// Nobody here.
+    /// Nothing on this shard waits for the outcome.
     Nobody,
-    /// Who keeps this send, and which time it was sent.
+    /// A send, and the epoch in which it was transmitted.
     Send(Arc<SendTask>, Epoch),
     /// A caller of the API.
     Api(Caller),
-    /// Another slot's outbox.
+    /// Another Raft group's outbox.
     Outbox { source: SlotId, target: SlotId, index: u64 },
-    /// Commands of a base channel, until recipients have a row for their position.
+    /// Command messages of a base channel, waiting for their recipients' cursors.
     Cursors { base: ChannelId },
 }
 
 impl Waiter {
-    /// What it is told of a command that has taken effect, by a replica that leads no more. Only leaders know when other
-    /// slots have heard of it: a send goes to the next one.
+    /// The outcome that a former leader reports for an applied command. Only a leader knows when
+    /// other Raft groups have taken the resulting changes, so a send is retried on the new leader.
     fn told_by_follower(&self, outcome: Outcome) -> Outcome {
         let is_send = matches!(self, Self::Send(..));
         if is_send { Outcome::Failed(Failure::NoLeader) } else { outcome }
     }
 }
 
-/// What became of a command.
+/// The result of a command.
 #[derive(Debug, Clone)]
 pub(crate) enum Outcome {
     Done,
-    /// A message's place (the first one's for a repeated client number).
+    /// The message's ID and seq; for a duplicate, those of the original.
     Sent {
         message_id: i64,
         seq: u64,
     },
-    /// It will not be, or nobody knows.
+    /// The command failed, or its outcome is unknown.
     Failed(Failure),
-    /// Carried out, or refused by a rule, with this answer.
+    /// The command was applied or rejected, with this reply.
     Replied(Box<Reply>),
 }
 
 impl Outcome {
-    /// The answer for a caller of the API.
+    /// Converts the outcome to an API reply.
     pub(crate) fn into_reply(self) -> Reply {
         match self {
             Self::Done => Reply::Done,
@@ -120,14 +120,14 @@ struct Batch {
     waiters: Vec<Waiter>,
 }
 
-/// An entry that was offered to the group and is not applied yet.
+/// An entry that has been proposed but not yet applied.
 #[derive(Debug)]
 struct Proposal {
     number: u64,
     batch: Batch,
     /// When it was proposed, `Now::mono_us`.
     since_us: u64,
-    /// When the callers are told that it is unknown, `Now::mono_ms`.
+    /// When the waiters time out with an unknown outcome (`Now::mono_ms`).
     deadline_ms: u64,
 }
 
@@ -137,23 +137,23 @@ struct Applying {
     log_id: LogId,
     head: EntryHead,
     batch: Batch,
-    /// Rows that must come before it is worth looking again: one look per row would ask each of
-    /// the others to wake the slot once more, and double with every row.
+    /// The number of rows still loading. The entry is rechecked only at zero: a recheck after each
+    /// row would register another waiter on every remaining row, doubling the wake-ups each time.
     missing: usize,
-    /// Whether the rows that it needs are kept in memory until it is applied.
+    /// Whether its rows are pinned in the cache until it is applied.
     pinned: bool,
 }
 
-/// Answers that wait until other slots have committed what an entry sent them, and sessions know of
-/// it.
+/// Results withheld until other Raft groups have committed an entry's outbox rows and sessions have
+/// been updated.
 #[derive(Debug, Default)]
 struct Held {
-    /// Channels whose first message is among the answers: later ones do not overtake it.
+    /// Channels whose first message is among the results. Later results must not overtake it.
     channels: Vec<ChannelId>,
     targets: Vec<SlotId>,
-    /// Whether sessions have yet to know.
+    /// Whether session updates are still pending.
     awaits_sessions: bool,
-    /// When the callers are told that it is unknown, `Now::mono_ms`.
+    /// When the waiters time out with an unknown outcome (`Now::mono_ms`).
     deadline_ms: u64,
     answers: Vec<(Waiter, Outcome)>,
 }
@@ -164,38 +164,40 @@ pub(crate) struct Slot {
     applied: u64,
     recent: Recent,
     dedupe: Dedupe,
-    /// By source slot: how far its outbox is taken over. State.
+    /// By source group: the last outbox row applied. Replicated.
     received: Map<SlotId, u64>,
-    /// By (target, index): what the target has not confirmed. State.
+    /// By (target, index): the rows that the target has not confirmed. Replicated.
     outbox: BTreeMap<(SlotId, u64), Bytes>,
-    /// By target: the row under way and when it is sent again. Leader only.
+    /// By target: the row in flight and its retransmission time. Leader only.
     sending: Map<SlotId, (u64, u64)>,
-    /// By target: how far it has confirmed the rows. Leader only.
+    /// By target: the last confirmed row. Leader only.
     confirmed: Map<SlotId, u64>,
-    /// The same, as far as no entry was proposed yet that deletes the rows.
+    /// By target: the last confirmed row whose deletion has not been proposed yet.
     taken: Map<SlotId, u64>,
-    /// By source: the row that has come before this replica led, though its node was to lead.
+    /// By source: a row that arrived after this node was elected but before the replica was ready
+    /// to lead.
     early: Map<SlotId, (u64, Vec<ConversationChange>)>,
-    /// By source: the row that is proposed when its users are in memory. Leader only.
+    /// By source: the row to propose once its users are loaded. Leader only.
     incoming: Map<SlotId, Incoming>,
-    /// Webhook events that wait for their receiver. State.
+    /// The queue of pending webhook events. Replicated.
     notices: NoticeHead,
-    /// Those up to this number are taken, with its total; the rows have yet to go.
+    /// The number and running total of the last acknowledged webhook event, while its deletion has
+    /// not been proposed.
     notices_done: Option<(u64, u64)>,
-    /// Cluster keys; group 0 only. State.
+    /// Cluster keys: metadata in the metadata group, and online devices in the others. Replicated.
     cluster: BTreeMap<String, Bytes>,
     committed: VecDeque<(LogId, Committed)>,
     applying: Option<Applying>,
     accumulator: Batch,
     accumulated_size: usize,
-    /// How many commands the last entry had: the next one gets room for as many at once.
+    /// The command count of the last entry, used to preallocate the next.
     proposed_count: usize,
-    /// From when on no next entry is expected that tells followers what is delivered.
+    /// The time after which no further entry is expected to carry the delivered index to followers.
     quiet_ms: u64,
     proposals: VecDeque<Proposal>,
     next_proposal: u64,
     held: BTreeMap<u64, Held>,
-    /// Those that wait for sessions only, whatever becomes of other slots.
+    /// Results that wait only for session updates, regardless of other Raft groups.
     held_for_sessions: BTreeMap<u64, Held>,
 }
 
@@ -232,7 +234,7 @@ impl Slot {
         }
     }
 
-    /// The next outbox row for `target` that is neither under way nor confirmed.
+    /// The next outbox row for `target` that is neither in flight nor confirmed.
     fn next_outbox(&self, target: SlotId) -> Option<(u64, &Bytes)> {
         if self.sending.contains_key(&target) {
             return None;
@@ -259,18 +261,18 @@ impl Slot {
         self.applied
     }
 
-    /// Webhook events that wait for their receiver.
+    /// The queue of pending webhook events.
     pub(crate) fn notices(&self) -> &NoticeHead {
         &self.notices
     }
 
-    /// Up to which number they are taken, while their rows have yet to go.
+    /// The last acknowledged webhook event, if its deletion has not been proposed yet.
     pub(crate) fn notices_done(&self) -> Option<u64> {
         self.notices_done.map(|(up_to, _)| up_to)
     }
 
-    /// Whether anybody waits for something here. Whoever waited for a proposal of before, when this
-    /// replica led, was told; and what a follower has not applied it applies when it comes again.
+    /// Whether no caller is waiting. On a follower, the waiters of earlier proposals have already
+    /// been answered, and unapplied entries are replayed after a restart.
     fn is_idle(&self, leads: bool) -> bool {
         let proposed = self.proposals.iter().all(|proposal| proposal.batch.waiters.is_empty());
         let applied = self.applying.is_none() && self.committed.is_empty();
@@ -295,7 +297,7 @@ impl Slots {
         }
     }
 
-    /// A slot is ready to take entries. Everything known of it before is void.
+    /// Opens a replica for applying entries, discarding its previous state.
     pub(crate) fn open(&mut self, ctx: &mut Context, slot: SlotId, rows: SlotRows) {
         if slot == CLUSTER_SLOT {
             let keys = rows.cluster.iter();
@@ -307,7 +309,7 @@ impl Slots {
             ctx.out.effects.extend(keys.map(tell));
         }
         let mut opened = Slot::new(rows);
-        // Entries of before may still be committed: no number is given twice.
+        // Earlier proposals may still commit, so their numbers must not be reused.
         opened.next_proposal = self.by_id.get(&slot).map_or(0, |old| old.next_proposal);
         self.by_id.insert(slot, opened);
     }
@@ -320,7 +322,7 @@ impl Slots {
         self.by_id.iter().map(|(slot, state)| (*slot, state))
     }
 
-    /// The slots that this shard leads.
+    /// The replicas that are leaders.
     pub(crate) fn led(&self, ctx: &Context) -> impl Iterator<Item = (SlotId, &Slot)> {
         self.all().filter(|(slot, _)| ctx.leads(*slot))
     }
@@ -330,7 +332,7 @@ impl Slots {
         !self.dirty.is_empty() || self.later_rows.any() || self.later_entries.any()
     }
 
-    /// Whether anything must be looked after though nothing happens, given when that was done last.
+    /// Whether housekeeping is needed even if no event arrives, given the time of its last run.
     pub(crate) fn is_busy(&self, looked_ms: u64) -> bool {
         self.by_id.values().any(|slot| {
             !slot.proposals.is_empty()
@@ -340,12 +342,12 @@ impl Slots {
         })
     }
 
-    /// Whether nobody waits for anything here.
+    /// Whether no caller is waiting on any replica.
     pub(crate) fn are_idle(&self, ctx: &Context) -> bool {
         self.all().all(|(slot, state)| state.is_idle(ctx.leads(slot)))
     }
 
-    /// What waits, for the log.
+    /// A summary of pending work, for logging.
     pub(crate) fn unfinished(&self, ctx: &Context) -> String {
         let busy = self.all().filter(|(slot, state)| !state.is_idle(ctx.leads(*slot)));
         let busy = busy.map(|(slot, state)| {
@@ -365,13 +367,13 @@ impl Slots {
         self.state_queue_size
     }
 
-    /// The store's writer has taken over so many bytes.
+    /// Records that the state writer has consumed `size` bytes.
     pub(crate) fn on_persisted(&mut self, size: usize) {
         self.state_queue_size = self.state_queue_size.saturating_sub(size);
     }
 }
 
-/// Tells whoever waits for a command what became of it, in its turn.
+/// Queues a task that reports a command's outcome to its waiter.
 fn complete(ctx: &mut Context, slot: SlotId, waiter: Waiter, outcome: Outcome) {
     if !matches!(waiter, Waiter::Nobody) {
         ctx.local.push_back(Task::Complete { slot, waiter, outcome });
@@ -382,7 +384,7 @@ fn message_size(message: &NewMessage) -> usize {
     160 + message.payload.len() + message.channel.id.len() + message.from.len()
 }
 
-/// About how many bytes a command takes in an entry.
+/// The approximate encoded size of a command, in bytes.
 pub(crate) fn command_size(command: &Command) -> usize {
     let changes_size = |changes: &[ConversationChange]| {
         changes.iter().map(|c| 64 + c.uid.len() + c.channel.id.len()).sum::<usize>()

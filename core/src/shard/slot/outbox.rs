@@ -1,6 +1,6 @@
-//! The outbox: what an entry of one slot changes in others (ARCHITECTURE.md#across-slots). A row stays in the
-//! source slot until the target has committed it; it is sent again after any loss, and the target
-//! takes each row once, in order.
+//! The outbox: changes that an entry makes in other Raft groups (ARCHITECTURE.md#across-slots). A
+//! row stays in the source group until the target has committed it, and is retransmitted after any
+//! loss. The target applies each row once, in order.
 
 use std::collections::VecDeque;
 
@@ -13,20 +13,20 @@ use crate::{
     shard::{context::Context, store::Store, task::Task},
 };
 
-/// An unanswered row is sent again after this time.
+/// The retransmission timeout of an unconfirmed row.
 const RESEND_MS: u64 = 2_000;
 
-/// Users of rows from other slots who are looked for in one step, or a single row's if it has more.
+/// The budget of user lookups for incoming rows per turn. A single row may exceed it.
 const USERS_PER_STEP_MAX: usize = 64;
 
-/// A row of another slot: from where to where, and its number with its changes.
+/// An incoming row: its source and target, and its index and changes.
 type Row = ((SlotId, SlotId), (u64, Vec<ConversationChange>));
 
-/// Rows of other slots whose turn comes in a later step.
+/// Incoming rows deferred to a later turn.
 #[derive(Debug, Default)]
 pub(super) struct LaterRows {
     rows: VecDeque<Row>,
-    /// How many users may still be looked for in this step.
+    /// The remaining budget of user lookups in this turn.
     users_left: usize,
 }
 
@@ -36,7 +36,7 @@ impl LaterRows {
     }
 }
 
-/// A row of another slot whose users are being read.
+/// An incoming row whose users are being loaded.
 #[derive(Debug)]
 pub(super) struct Incoming {
     index: u64,
@@ -45,13 +45,13 @@ pub(super) struct Incoming {
 }
 
 impl Slots {
-    /// This shard leads the slot now: goes on with what its outbox has.
+    /// Resumes sending the outbox after this shard becomes leader.
     pub(crate) fn resume_outbox(&mut self, ctx: &mut Context, source: SlotId) {
         let targets = self.by_id.get(&source).map(Slot::outbox_targets).unwrap_or_default();
         self.send_outbox(ctx, source, &targets);
     }
 
-    /// Sends the next row to each target that has none under way.
+    /// Sends the next row to each target that has none in flight.
     pub(super) fn send_outbox(&mut self, ctx: &mut Context, source: SlotId, targets: &[SlotId]) {
         for target in targets {
             let Some(state) = self.by_id.get_mut(&source) else {
@@ -88,7 +88,7 @@ impl Slots {
         ctx.send_to_slot(target, Envelope::Outbox { source, target, index, changes });
     }
 
-    /// Goes on with rows of other slots that earlier steps have left.
+    /// Processes the incoming rows deferred by earlier turns.
     pub(crate) fn take_later_rows(&mut self, ctx: &mut Context, store: &mut Store) {
         self.later_rows.users_left = USERS_PER_STEP_MAX;
         while self.later_rows.users_left > 0
@@ -98,8 +98,8 @@ impl Slots {
         }
     }
 
-    /// A row for a slot of this shard. Its users are read before it is proposed: an entry that waits for
-    /// rows holds all others of its slot up.
+    /// Handles an incoming row. Its users are loaded before it is proposed, because an entry that
+    /// waits for rows blocks its whole Raft group.
     pub(crate) fn on_outbox(
         &mut self,
         ctx: &mut Context,
@@ -117,7 +117,7 @@ impl Slots {
             return;
         };
         if !ctx.leads(target) {
-            // Others know the next leader before it leads.
+            // Other shards learn of a new leader before it is ready to lead.
             if ctx.routing.is_leader_here(target) {
                 state.early.insert(source, (index, changes));
             }
@@ -132,7 +132,7 @@ impl Slots {
         }
     }
 
-    /// A user of a row from another slot is in memory.
+    /// Handles a loaded user that an incoming row is waiting for.
     pub(crate) fn on_row_for_outbox(
         &mut self,
         ctx: &mut Context,
@@ -163,7 +163,7 @@ impl Slots {
         }
     }
 
-    /// This shard leads the slot now: what has come for its next leader.
+    /// Processes the rows that arrived before this shard was ready to lead.
     pub(crate) fn take_early_rows(&mut self, ctx: &mut Context, store: &mut Store, target: SlotId) {
         let early = self.by_id.get_mut(&target).map(|state| std::mem::take(&mut state.early));
         for (source, row) in early.into_iter().flatten() {
@@ -171,7 +171,7 @@ impl Slots {
         }
     }
 
-    /// The target has committed a row of a slot of this shard.
+    /// Handles the target's confirmation that it has committed a row.
     pub(crate) fn on_outbox_taken(
         &mut self,
         ctx: &mut Context,
@@ -189,7 +189,7 @@ impl Slots {
             let known = known.entry(target).or_insert(index);
             *known = index.max(*known);
         }
-        // Whatever was sent there up to the next row is settled.
+        // Entries before the next unconfirmed row no longer wait for this target.
         let next = state.next_untaken(target).map_or(u64::MAX, |(index, _)| index);
         let mut settled = Vec::new();
         for (index, held) in state.held.range_mut(..next) {
@@ -202,7 +202,7 @@ impl Slots {
         self.send_outbox(ctx, source, &[target]);
     }
 
-    /// All sessions know of what an entry has changed.
+    /// Releases results once all sessions have received an entry's updates.
     pub(crate) fn on_sessions_know(&mut self, ctx: &mut Context, slot: SlotId, index: u64) {
         let Some(state) = self.by_id.get_mut(&slot) else {
             return;
@@ -217,7 +217,7 @@ impl Slots {
         self.answer_held(ctx, slot, index);
     }
 
-    /// Answers the callers of an entry if all know of it that must.
+    /// Releases an entry's held results if no Raft group or session is still pending.
     fn answer_held(&mut self, ctx: &mut Context, slot: SlotId, index: u64) {
         let Some(state) = self.by_id.get_mut(&slot) else {
             return;
@@ -232,7 +232,8 @@ impl Slots {
         }
     }
 
-    /// The target has a new leader, or its links came up: rows under way may be lost.
+    /// Retransmits in-flight rows, which may have been lost, after the target's leader changed or
+    /// reconnected.
     pub(crate) fn resend_outbox_to(&mut self, ctx: &mut Context, target: SlotId) {
         let sources = self
             .by_id
@@ -243,8 +244,8 @@ impl Slots {
         }
     }
 
-    /// Sends again what was not answered; deletes confirmed rows of slots that propose nothing
-    /// else.
+    /// Retransmits timed-out rows, and deletes confirmed rows in Raft groups that have nothing else
+    /// to propose.
     pub(crate) fn look_after_outboxes(
         &mut self,
         ctx: &mut Context,
@@ -275,7 +276,7 @@ impl Slots {
                     (Command::OutboxDone { target: target.0, index }, Waiter::Nobody)
                 })
                 .collect();
-            // Nothing else goes to the followers that could take the word along.
+            // A quiet group has no other entry on which to piggyback the delivered index.
             let is_quiet = state.proposals.is_empty()
                 && state.accumulator.commands.is_empty()
                 && state.quiet_ms <= now;
@@ -292,9 +293,9 @@ impl Slots {
         }
     }
 
-    /// Callers that have waited too long, for an entry or for what it changes in other slots, are
-    /// answered: unknown. A message that is stored stays acknowledged: the slots that have not heard
-    /// of it will, and may have no majority for long.
+    /// Times out callers waiting for an entry or its outbox rows; their outcome is unknown. A
+    /// stored message is still acknowledged: the target groups will apply its changes eventually,
+    /// but may lack a quorum for a long time.
     pub(crate) fn answer_overdue(&mut self, ctx: &mut Context) {
         let now = ctx.overdue_ms();
         let mut overdue = Vec::new();

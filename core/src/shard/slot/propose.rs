@@ -1,5 +1,6 @@
-//! From commands to entries: a slot gathers commands, and proposes them when no entry of it is under way, or
-//! when there are many. Deltas of streams alone may wait a moment ([`super::deltas`]).
+//! Batches commands into entries. A Raft group proposes its accumulated commands when it has no
+//! entry in flight or the batch is full. Only stream deltas are delayed further
+//! ([`super::stream_deltas`]).
 
 use super::{
     Batch, Outcome, Proposal, Slots, Waiter, changes::Next, command_size, complete,
@@ -13,15 +14,17 @@ use crate::{
     shard::{context::Context, routing::Caller},
 };
 
-/// Entries of one slot that may be under way when another is full (ARCHITECTURE.md#the-life-of-a-message).
+/// The maximum number of in-flight entries per Raft group when batches are full
+/// (ARCHITECTURE.md#the-life-of-a-message).
 const FULL_PROPOSALS_MAX: usize = 4;
 
-/// After so long without an entry, followers get one only to hear what is delivered.
+/// After this long without an entry, one is proposed just to report the delivered index to
+/// followers.
 const QUIET_MS: u64 = 400;
 
 impl Slots {
-    /// Puts commands into the slot's accumulator; all or, when it is full or does not lead, none. Whether it
-    /// did.
+    /// Adds commands to a Raft group's accumulator, all or none. Returns `false` if this shard is
+    /// overloaded or not the leader.
     pub(crate) fn offer(
         &mut self,
         ctx: &mut Context,
@@ -57,8 +60,8 @@ impl Slots {
         true
     }
 
-    /// Proposes commands of one caller; the last one's outcome is the answer. They take effect once, whoever
-    /// leads when the caller asks again.
+    /// Proposes a caller's commands; the outcome of the last one is the reply. They take effect
+    /// once, even if the caller retries on another leader.
     pub(crate) fn propose_for(
         &mut self,
         ctx: &mut Context,
@@ -73,14 +76,14 @@ impl Slots {
             return ctx.refuse_as_follower(caller, slot);
         }
         let mut offered = Vec::with_capacity(commands.len() + 2);
-        // On a node without peers nothing is lost, and nothing is asked for twice.
+        // Without peers, requests are never lost or retransmitted.
         if ctx.routing.has_peers() {
             match self.changes.begin(caller, ctx.now.mono_ms, ctx.settings.request_ms) {
                 Next::Make => {}
                 Next::Wait => return,
                 Next::Reply(reply) => return ctx.reply(caller, reply),
             }
-            // An import answers with more than a word, and may be repeated. A swap deduplicates itself.
+            // An import is idempotent and needs its full reply. A swap deduplicates itself.
             if ctx.format >= 2
                 && !matches!(last, Command::Import(_) | Command::SwapClusterKeys { .. })
             {
@@ -96,7 +99,7 @@ impl Slots {
         }
     }
 
-    /// Answers whoever asked for a change.
+    /// Replies to a write request and caches the reply.
     pub(crate) fn reply_to_change(&mut self, ctx: &mut Context, caller: Caller, reply: Reply) {
         self.changes.end(caller, &reply);
         ctx.reply(caller, reply);
@@ -110,9 +113,9 @@ impl Slots {
         self.dirty.insert(slot);
     }
 
-    /// Ends a step: accumulators whose slot has no entry under way, or that are full, become
-    /// entries. `delivered` has news for the followers of a slot: up to which entry everything is
-    /// delivered, given how far entries are applied.
+    /// At the end of a turn, proposes each accumulator that is full or whose Raft group has no
+    /// entry in flight. Given a group's applied index, `delivered` returns the delivered index to
+    /// report to followers, if any.
     pub(crate) fn flush(
         &mut self,
         ctx: &mut Context,
@@ -184,7 +187,7 @@ impl Slots {
         }
     }
 
-    /// A proposal failed, or nobody knows: its callers are told, once.
+    /// Notifies a proposal's waiters, once, that it failed or has an unknown outcome.
     pub(crate) fn on_propose_failed(&mut self, ctx: &mut Context, slot: SlotId, proposal: u64) {
         let Some(state) = self.by_id.get_mut(&slot) else {
             return;
@@ -202,8 +205,8 @@ impl Slots {
         self.mark_dirty(slot);
     }
 
-    /// This shard does not lead the slot any more: whoever waits is told, and may try again. What
-    /// is committed already is answered as such; proposals under way are unknown.
+    /// Notifies all waiters when this shard steps down, so that they can retry. Committed commands
+    /// are reported as such; in-flight proposals have an unknown outcome.
     pub(crate) fn resign(&mut self, ctx: &mut Context, slot: SlotId) {
         let Some(state) = self.by_id.get_mut(&slot) else {
             return;
@@ -233,7 +236,7 @@ impl Slots {
 }
 
 impl Batch {
-    /// A command for which nobody waits.
+    /// Adds a command that has no waiter.
     fn push(&mut self, command: Command) {
         self.commands.push(command);
         self.waiters.push(Waiter::Nobody);

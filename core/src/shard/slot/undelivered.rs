@@ -1,5 +1,5 @@
-//! The last messages of a slot: followers keep what the leader may not have delivered, so that whoever leads
-//! next delivers it (G8).
+//! The redelivery buffer: followers retain the messages that the leader may not have delivered, so
+//! that the next leader can deliver them (G8).
 
 use std::collections::VecDeque;
 
@@ -13,24 +13,25 @@ use crate::{
     shard::{context::Context, routing::KEPT_MS},
 };
 
-/// How long it keeps them: as long as the leader.
+/// Followers retain messages for as long as the leader does.
 const RECENT_MS: i64 = KEPT_MS.cast_signed();
 
-/// What a shard tells a node that runs anew, in bytes: a link holds a few times as much.
+/// The maximum bytes that a shard sends to a restarted node. A link buffers several times as much.
 const SHARED_SIZE_MAX: usize = 8 << 20;
 
-/// A message that may have to be delivered.
+/// A message that may need redelivery.
 #[derive(Clone, Debug)]
 pub(crate) struct Kept {
     pub(crate) index: u64,
-    /// By this replica's [`Now::clock_ms`](crate::effect::Now::clock_ms): it was committed before.
+    /// The apply time, by this replica's [`Now::clock_ms`](crate::effect::Now::clock_ms). The
+    /// commit was earlier.
     pub(crate) applied_ms: i64,
     pub(crate) message: SharedMessage,
-    /// `None`: the members that its channel has.
+    /// `None`: the channel's current members.
     pub(crate) recipients: Option<Plan>,
 }
 
-/// The last messages of a slot, of which the leader has not said that they are delivered.
+/// A Raft group's recent messages that the leader has not reported as delivered.
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
     queue: VecDeque<Kept>,
@@ -49,7 +50,8 @@ impl Slots {
         self.by_id.values().map(|state| state.recent.size).sum()
     }
 
-    /// Drops a slot's oldest messages while the budget is exceeded and the slot holds more than an equal share.
+    /// Drops a Raft group's oldest messages while the budget is exceeded and the group holds more
+    /// than an equal share.
     pub(super) fn limit_undelivered(&mut self, ctx: &Context, slot: SlotId) {
         let limit = ctx.settings.budget.limit(Queue::Redelivery);
         let share = limit / self.by_id.len().max(1);
@@ -63,8 +65,8 @@ impl Slots {
         }
     }
 
-    /// Another replica could not send the messages of these entries. Those not yet applied here will come from the log.
-    /// Returns whether this is news.
+    /// Records that another replica could not send the messages of these entries. Those not yet
+    /// applied here will come from the log. Returns whether the gap is new.
     pub(crate) fn note_omitted(&mut self, slot: SlotId, first: u64, last: u64) -> bool {
         let Some(state) = self.by_id.get_mut(&slot) else {
             return false;
@@ -82,14 +84,15 @@ impl Slots {
         self.by_id.get(&slot).is_some_and(|state| state.recent.dropped > state.recent.delivered)
     }
 
-    /// What must be delivered by whoever leads the slot now; `None`: there is no such slot here.
+    /// The messages that a new leader must redeliver; `None` if this shard has no such replica.
     pub(crate) fn undelivered(&self, slot: SlotId, clock_ms: i64) -> Option<Vec<Kept>> {
         let kept = self.by_id.get(&slot)?.recent.queue.iter();
         Some(kept.filter(|kept| kept.applied_ms >= clock_ms - RECENT_MS).cloned().collect())
     }
 
-    /// A node that runs anew has forgotten what it kept, and may lead before long. What came to this replica later
-    /// is no news for it: after a while without the log, that may be messages of long ago.
+    /// Sends the buffer to a restarted node, which has lost its own and may soon lead. Messages
+    /// applied here after that restart are excluded: the node has seen them, and they may be very
+    /// old if this replica was catching up.
     pub(crate) fn share_undelivered(&self, ctx: &mut Context, with: NodeId) {
         let Some(peer) = ctx.routing.peer(with).filter(|peer| peer.reads >= Some(2)) else {
             return;
@@ -118,7 +121,8 @@ impl Slots {
         }
     }
 
-    /// Another replica keeps this message, which was applied here before the node ran anew. Whether that is new.
+    /// Restores a message, applied here before a restart, from another replica's buffer. Returns
+    /// whether it was missing.
     pub(crate) fn recall(&mut self, slot: SlotId, kept: Kept) -> bool {
         let state = self.by_id.get_mut(&slot).filter(|state| kept.index <= state.applied);
         state.is_some_and(|state| state.recent.recall(kept))
@@ -126,7 +130,7 @@ impl Slots {
 }
 
 impl Recent {
-    /// A message of an entry that another has proposed.
+    /// Retains a message applied as a follower.
     pub(crate) fn push(
         &mut self,
         (index, applied_ms): (u64, i64),
@@ -141,7 +145,7 @@ impl Recent {
         }
     }
 
-    /// The same, of before: it takes its place, once.
+    /// Inserts an older message in log order, unless it is present or already delivered.
     fn recall(&mut self, kept: Kept) -> bool {
         let key = |kept: &Kept| (kept.message.id, kept.message.seq);
         let place = self.queue.partition_point(|other| other.index <= kept.index);
@@ -155,7 +159,8 @@ impl Recent {
         is_new
     }
 
-    /// The members of a channel are about to change: what was stored before is for those that it has.
+    /// Fixes the recipients of a channel's retained messages to its current members, before they
+    /// change.
     pub(crate) fn settle(&mut self, channel: &ChannelId, members: impl FnOnce() -> Option<Plan>) {
         let is_open =
             |kept: &&mut Kept| kept.recipients.is_none() && kept.message.channel == *channel;
@@ -173,7 +178,7 @@ impl Recent {
         }
     }
 
-    /// The leader says that everything up to this index is delivered.
+    /// Drops the messages up to the delivered index reported by the leader.
     pub(crate) fn delivered(&mut self, index: u64) {
         self.delivered = self.delivered.max(index);
         while self.queue.front().is_some_and(|first| first.index <= self.delivered) {

@@ -1,4 +1,5 @@
-//! What a shard keeps of the state store in memory, bounded in bytes (ARCHITECTURE.md#across-slots).
+//! A size-bounded cache with CLOCK eviction and waiters for pending loads
+//! (ARCHITECTURE.md#across-slots).
 
 use std::hash::Hash;
 
@@ -6,13 +7,13 @@ use indexmap::Equivalent;
 
 use crate::map::Map;
 
-/// Loaded values, and what waits for those that are being loaded.
+/// Loaded values, and the waiters of values being loaded.
 #[derive(Debug)]
 pub(crate) struct Cache<K, V, W> {
     entries: Map<K, Slotted<V, W>>,
     size: usize,
     hand: usize,
-    /// Somebody has asked for a value.
+    /// Whether the cache has been accessed since [`Self::take_used`].
     is_used: bool,
 }
 
@@ -22,7 +23,7 @@ enum Slotted<V, W> {
         waiters: Vec<W>,
         pinned: bool,
     },
-    /// Boxed: the map moves what it holds whenever it grows.
+    /// Boxed, because the map moves its entries whenever it grows.
     Ready {
         value: Box<V>,
         size: usize,
@@ -31,13 +32,13 @@ enum Slotted<V, W> {
     },
 }
 
-/// What a look-up found.
+/// The result of a lookup.
 pub(crate) enum Found<'a, V> {
-    /// It is here.
+    /// The value is cached.
     Ready(&'a mut V),
-    /// It is on its way; the waiter is called when it is here.
+    /// A load is in progress; the waiter has been queued.
     Loading,
-    /// It must be asked for now; the waiter is called when it is here.
+    /// The caller must start a load; the waiter has been queued.
     Missing,
 }
 
@@ -60,7 +61,7 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
         }
     }
 
-    /// The value, or a place in the queue for it. `waiter` is only made if it has to wait.
+    /// Returns the value, or queues a waiter for it. `waiter` is called only on a miss.
     pub(crate) fn get_or_wait(&mut self, key: &K, waiter: impl FnOnce() -> W) -> Found<'_, V> {
         self.is_used = true;
         let Some(place) = self.entries.get_index_of(key) else {
@@ -81,7 +82,7 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
         }
     }
 
-    /// How many wait for the value.
+    /// The number of waiters for the value.
     pub(crate) fn waiting_count(&self, key: &K) -> usize {
         match self.entries.get(key) {
             Some(Slotted::Loading { waiters, .. }) => waiters.len(),
@@ -89,12 +90,13 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
         }
     }
 
-    /// Whether the value is on its way.
+    /// Whether the value is being loaded.
     pub(crate) fn is_loading(&self, key: &K) -> bool {
         matches!(self.entries.get(key), Some(Slotted::Loading { .. }))
     }
 
-    /// Keeps a value, loaded or on its way, whatever the bound says, until it is let go.
+    /// Pins or unpins a loaded or loading value. A pinned value is retained regardless of the size
+    /// limit.
     pub(crate) fn pin(&mut self, key: &K, pin: bool) {
         match self.entries.get_mut(key) {
             Some(Slotted::Loading { pinned, .. } | Slotted::Ready { pinned, .. }) => *pinned = pin,
@@ -102,7 +104,7 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
         }
     }
 
-    /// Puts a loaded value in and gives back who waited for it.
+    /// Inserts a loaded value and returns its waiters.
     pub(crate) fn put(&mut self, key: &K, value: V, size: usize) -> Vec<W> {
         self.size += size;
         let ready = Slotted::Ready { value: Box::new(value), size, used: false, pinned: false };
@@ -120,7 +122,7 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
         waiters
     }
 
-    /// Tells that a value has grown or shrunk.
+    /// Recomputes a value's size.
     pub(crate) fn resize(&mut self, key: &K, size_of: impl Fn(&V) -> usize) {
         if let Some(Slotted::Ready { value, size, .. }) = self.entries.get_mut(key) {
             let new = size_of(value);
@@ -129,7 +131,7 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
         }
     }
 
-    /// Everything that is loaded.
+    /// All loaded values.
     pub(crate) fn loaded_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         self.entries.iter_mut().filter_map(|(key, entry)| match entry {
             Slotted::Ready { value, .. } => Some((key, &mut **value)),
@@ -137,7 +139,8 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
         })
     }
 
-    /// Forgets loaded values that match; of those on their way, the waiters that are `stale`.
+    /// Removes the matching loaded values. For matching values still loading, removes the `stale`
+    /// waiters.
     pub(crate) fn forget(&mut self, matches: impl Fn(&K) -> bool, stale: impl Fn(&W) -> bool) {
         let mut freed = 0;
         self.entries.retain(|key, entry| match entry {
@@ -155,12 +158,12 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
         self.size -= freed;
     }
 
-    /// Forgets values that were not used lately until the rest is within the bound (the clock
-    /// algorithm). Pinned ones stay, and those that `needed` names. If it is for longer (`rests`),
-    /// the room for what went is given back too.
+    /// Evicts values not used recently until the cache fits `size_max` (CLOCK), skipping pinned and
+    /// `needed` ones. With `is_idle`, also frees the map's spare capacity.
     pub(crate) fn shrink(&mut self, size_max: usize, rests: bool, needed: impl Fn(&K, &V) -> bool) {
         let mut looked_at = 0;
-        // Once to forgive, once to forget, and once more for those that moved past the hand.
+        // One pass clears reference bits, one evicts, and a third covers entries that moved behind
+        // the hand.
         let looks_max = 3 * self.entries.len();
         while self.size > size_max && looked_at < looks_max {
             looked_at += 1;
@@ -180,7 +183,7 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
                 Some((_, Slotted::Ready { .. } | Slotted::Loading { .. })) | None => None,
             };
             if let Some(size) = evicted {
-                // The youngest moves into the hole: the hand passes it.
+                // The newest entry fills the gap, and the hand skips it.
                 self.entries.swap_remove_index(self.hand);
                 self.size -= size;
             }
@@ -191,12 +194,12 @@ impl<K: Hash + Eq + Clone, V, W> Cache<K, V, W> {
         }
     }
 
-    /// Whether somebody has asked for a value since the last call.
+    /// Whether the cache has been accessed since the last call.
     pub(crate) fn take_used(&mut self) -> bool {
         std::mem::take(&mut self.is_used)
     }
 
-    /// Bytes of loaded values, about.
+    /// The approximate size of the loaded values, in bytes.
     pub(crate) fn size(&self) -> usize {
         self.size
     }

@@ -17,25 +17,26 @@ use crate::{
     shard::flow::UNKNOWN_RECIPIENTS,
 };
 
-/// The most that a channel's lists count in the cache. A channel larger than the cache would be reloaded for every message.
+/// The maximum size charged for a channel's lists. A channel larger than the cache would be
+/// reloaded for every message.
 const CHARGED_SIZE_MAX: usize = 16 << 20;
 
-/// What a slot's leader and its replicas know of a channel. Small while it has no lists: every
-/// user who is online has a personal channel in memory.
+/// A channel's state on a replica. It must stay small without lists, because every online user has
+/// a cached personal channel.
 #[derive(Debug)]
 pub(crate) struct Channel {
     pub(crate) id: ChannelId,
-    /// `None`: nobody made it; the default flags hold.
+    /// `None` if the channel was never created; the default flags then apply.
     pub(crate) info: Option<ChannelInfo>,
     /// When the flags were set.
     times: Times,
     pub(crate) last_seq: u64,
     lists: Option<Box<Lists>>,
-    /// Recipients by slot; built on demand.
+    /// Recipients by Raft group; built on demand.
     plan: Option<Plan>,
-    /// Sends that wait for an answer from another slot, and those behind them: written order.
+    /// Sends waiting for a remote lookup, and those behind them, in submission order.
     gate: VecDeque<Gated>,
-    /// Who lacks a cursor in the commands of this channel; `None`: nothing is known.
+    /// The recipients without a command cursor; `None` until first needed.
     pub(crate) missing_cursors: Option<Box<MissingCursors>>,
 }
 
@@ -55,11 +56,11 @@ struct Lists {
 pub(crate) struct Gated {
     pub(crate) task: Arc<SendTask>,
     pub(crate) epoch: Epoch,
-    /// The question that it waits for.
+    /// The ID of the remote lookup that it waits for.
     pub(crate) question: Option<u64>,
-    /// What was decided; `None` while it waits.
+    /// `None` until the send is decided.
     pub(crate) verdict: Option<Code>,
-    /// The sender's row for its position in these commands is to be made by the entry.
+    /// Whether the message's entry must create the sender's command cursor.
     pub(crate) opens_sender: bool,
 }
 
@@ -90,7 +91,7 @@ impl Channel {
         }
     }
 
-    /// About how many bytes it takes.
+    /// The approximate size in bytes.
     pub(crate) fn size(&self) -> usize {
         let listed = self.lists.as_ref().map_or(0, |lists| {
             let counts = [&lists.members, &lists.deny, &lists.allow, &lists.recipients];
@@ -110,24 +111,24 @@ impl Channel {
         self.gate.len()
     }
 
-    /// Whether the last send at the gate has no answer to this question yet.
+    /// Whether the last send at the gate is still waiting for this lookup.
     pub(crate) fn last_waits_for(&self, question: u64) -> bool {
         self.gate
             .back()
             .is_some_and(|last| last.question == Some(question) && last.verdict.is_none())
     }
 
-    /// A send that must wait, or stands behind one that does.
+    /// Queues a send that needs a lookup, or follows one that does.
     pub(crate) fn push_gated(&mut self, gated: Gated) {
         self.gate.push_back(gated);
     }
 
-    /// Everything at the gate goes, undecided.
+    /// Removes all sends from the gate without deciding them.
     pub(crate) fn take_gated(&mut self) -> VecDeque<Gated> {
         std::mem::take(&mut self.gate)
     }
 
-    /// The answer to a question has come: gives what is decided now, in order.
+    /// Applies a lookup's result. Returns the decided sends at the front of the gate, in order.
     pub(crate) fn decide_gated(
         &mut self,
         question: u64,
@@ -180,9 +181,9 @@ impl Channel {
         self.list(list).is_some_and(|list| list.contains_key(uid))
     }
 
-    /// Who goes from a list and who comes onto it by a change, each once and in the same order on
-    /// every replica. Uids that are named go and are denied whether they were on the list or not;
-    /// members come only once.
+    /// The uids that a change removes from and adds to a list, deduplicated and sorted for
+    /// determinism. Named uids are removed or denied whether or not they are listed; existing
+    /// members are not added again.
     pub(crate) fn moves(
         &self,
         list: List,
@@ -272,7 +273,7 @@ impl Channel {
         }
     }
 
-    /// Who gets the messages of this channel (docs/messages.md#channel-types), each uid once.
+    /// The channel's recipients (docs/messages.md#channel-types), without duplicates.
     pub(crate) fn recipients(&self) -> Vec<Name> {
         let mut uids: Vec<Name> = Vec::new();
         match self.id.kind {
@@ -295,7 +296,7 @@ impl Channel {
         uids
     }
 
-    /// Who gets the messages of this channel by its id alone.
+    /// The recipient implied by the channel ID, if any.
     fn visitor(&self) -> Option<&str> {
         match self.id.kind {
             kind::CUSTOMER_SERVICE => self.id.id.split('|').next(),
@@ -309,7 +310,7 @@ impl Channel {
         self.has(List::Members, uid) || self.visitor() == Some(uid)
     }
 
-    /// About how many users get its messages, without listing them.
+    /// The approximate number of recipients, without listing them.
     pub(crate) fn recipient_estimate(&self) -> usize {
         if kind::is_pair(self.id.kind) {
             2
@@ -320,7 +321,7 @@ impl Channel {
         }
     }
 
-    /// The current recipients grouped by slot. Plans returned earlier do not change.
+    /// The current recipients by Raft group. Plans returned earlier do not change.
     pub(crate) fn plan(&mut self, settings: &Settings) -> Plan {
         let slot_count = settings.slot_count;
         let unplanned = self.lists.as_mut().map(|lists| std::mem::take(&mut lists.unplanned));

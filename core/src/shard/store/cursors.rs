@@ -1,52 +1,55 @@
-//! Who lacks a command cursor in a channel, as far as its leader knows (see [`crate::shard::channel`]).
+//! Tracks, on a channel's leader, the recipients that lack a command cursor (see
+//! [`crate::shard::channel`]).
 
 use super::channel::Channel;
 use crate::{id::Name, map::Set};
 
-/// Rows that one command makes, and bytes of their uids.
+/// Limits on the cursors created by one command: their number, and the bytes of their uids.
 const OPENED_COUNT_MAX: usize = 4_000;
 const OPENED_SIZE_MAX: usize = 512 << 10;
 
-/// Which recipients of a channel have no cursor in its commands, as far as its leader knows.
+/// The recipients of a channel that are not known to have a command cursor.
 #[derive(Debug, Default)]
 pub(crate) struct MissingCursors {
     missing: Set<Name>,
-    /// Of them, those whose row was left to the entry of a command of theirs, once.
+    /// The subset whose cursor was deferred to the entry of their own command message. That is
+    /// tried only once.
     left: Set<Name>,
-    /// Of them, those whose row is being made, and who have been members ever since.
+    /// The subset whose cursor is being created, and that have remained members since.
     opening: Set<Name>,
 }
 
 impl MissingCursors {
-    /// A member was added.
+    /// Records an added member.
     pub(crate) fn join(&mut self, uid: Name) {
         self.opening.swap_remove(&uid);
         self.missing.insert(uid);
     }
 
-    /// A member is gone.
+    /// Records a removed member.
     pub(crate) fn leave(&mut self, uid: &Name) {
         for uids in [&mut self.missing, &mut self.left, &mut self.opening] {
             uids.swap_remove(uid);
         }
     }
 
-    /// About how many bytes it takes.
+    /// The approximate size in bytes.
     pub(crate) fn size(&self) -> usize {
         64 + 48 * (self.missing.len() + self.left.len() + self.opening.len())
     }
 }
 
-/// What a command needs before it is stored.
+/// The cursors that must exist before a command message is stored.
 pub(crate) struct Needed {
-    /// Cursors to be made now.
+    /// The users whose cursors must be created now.
     pub(crate) uids: Vec<Name>,
-    /// The sender's is made by the entry.
+    /// Whether the message's entry creates the sender's cursor.
     pub(crate) opens_sender: bool,
 }
 
 impl Channel {
-    /// What a command of `sender` needs. Sorted, and no more than one entry takes.
+    /// The cursors needed for a command message from `sender`, sorted and limited to one entry's
+    /// worth.
     pub(crate) fn needed_cursors(&mut self, sender: &Name) -> Needed {
         let cursors = if let Some(cursors) = &mut self.missing_cursors {
             cursors
@@ -60,19 +63,19 @@ impl Channel {
         Needed { uids: next_batch(missing), opens_sender }
     }
 
-    /// These get their rows.
+    /// Marks these users' cursors as being created.
     pub(crate) fn begin_cursors(&mut self, uids: &[Name]) {
         if let Some(cursors) = &mut self.missing_cursors {
             cursors.opening = uids.iter().cloned().collect();
         }
     }
 
-    /// Whether rows are being made.
+    /// Whether cursors are being created.
     pub(crate) fn makes_cursors(&self) -> bool {
         self.missing_cursors.as_ref().is_some_and(|cursors| !cursors.opening.is_empty())
     }
 
-    /// Those who were to get their rows have them.
+    /// Finishes cursor creation. On success, those users are no longer missing.
     pub(crate) fn end_cursors(&mut self, is_done: bool) {
         if let Some(cursors) = &mut self.missing_cursors {
             let opened = std::mem::take(&mut cursors.opening);
@@ -87,7 +90,7 @@ impl Channel {
 }
 
 impl MissingCursors {
-    /// Who became a recipient while cursors were being made, at most as many as one entry takes.
+    /// The users that became recipients during cursor creation, limited to one entry's worth.
     pub(crate) fn late(&self) -> Vec<Name> {
         if self.missing.len() <= self.left.len() {
             return Vec::new();
@@ -95,13 +98,13 @@ impl MissingCursors {
         next_batch(self.missing.iter().filter(|uid| !self.left.contains(*uid)))
     }
 
-    /// Asked again, the sender's cursor must be left to the entry once more.
+    /// Lets a replayed lookup defer the sender's cursor to the entry again.
     pub(crate) fn ask_again(&mut self, sender: &Name) {
         self.left.swap_remove(sender);
     }
 }
 
-/// As many of the uids as one entry takes, sorted.
+/// As many uids as fit in one entry, sorted.
 fn next_batch<'a>(uids: impl Iterator<Item = &'a Name>) -> Vec<Name> {
     let mut size = 0;
     let fitting = uids.take(OPENED_COUNT_MAX).take_while(|uid| {

@@ -1,7 +1,7 @@
-//! Reads of histories for the HTTP API: from memory, where their newest messages are ([`recents`]),
-//! else from the store.
+//! History reads for the HTTP API: from the [`history`] cache if it has the messages, otherwise
+//! from storage.
 //!
-//! [`recents`]: super::recents
+//! [`history`]: super::history
 
 use super::{Purpose, Store, Window, recents::Moment};
 use crate::{
@@ -12,30 +12,31 @@ use crate::{
     shard::{context::Context, routing::Caller},
 };
 
-/// Bytes of content in one answer to another node: what a link takes, with room for the rest.
+/// The maximum payload bytes in a reply to another node: a link's limit, less room for other
+/// fields.
 const REPLY_SIZE_MAX: usize = 8 << 20;
 
-/// Messages that the store is asked for.
+/// An in-flight storage read of messages.
 #[derive(Debug)]
 pub(crate) struct MessagesRead {
     pub(crate) caller: Caller,
-    /// Which end may be cut.
+    /// Whether truncation keeps the start of the range rather than its end.
     from_start: bool,
-    /// The channel and the time of the question, if it goes up to the channel's end.
+    /// The channel and its version when the read began, if the read extends to the latest message.
     end_of: Option<(ChannelId, Moment)>,
 }
 
-/// Summaries that the store is asked for.
+/// An in-flight storage read of conversation summaries.
 #[derive(Debug)]
 pub(crate) struct SummariesRead {
     pub(crate) caller: Caller,
     uid: Name,
-    /// Each with whether only its place is wanted.
+    /// Each channel, its version, and whether only its position is needed.
     channels: Vec<(ChannelId, Moment, bool)>,
 }
 
 impl Store {
-    /// Messages from memory, or else from the store.
+    /// Reads messages from the cache, falling back to storage.
     pub(crate) fn read_messages(
         &mut self,
         ctx: &mut Context,
@@ -67,7 +68,7 @@ impl Store {
         reply_messages(ctx, caller, messages, from_start);
     }
 
-    /// What conversations show of channels of one slot.
+    /// Reads conversation summaries for channels in one Raft group.
     pub(crate) fn read_summaries(
         &mut self,
         ctx: &mut Context,
@@ -98,7 +99,7 @@ impl Store {
     ) {
         let SummariesRead { caller, uid, channels } = read;
         for ((channel, asked, is_place), summary) in channels.iter().zip(&summaries) {
-            // The store may leave out contents that are not wanted; others want them.
+            // A position-only read may omit payloads, which other readers of the cache need.
             let has_contents = || summary.recents.iter().all(|m| !m.payload.is_empty());
             if !is_place || has_contents() {
                 self.recents.keep_summary(channel, *asked, (!is_place).then_some(&uid), summary);
@@ -107,7 +108,7 @@ impl Store {
         reply_summaries(ctx, caller, summaries, channels.iter().map(|(_, _, is_place)| *is_place));
     }
 
-    /// What conversations show of channels, as far as this shard leads them and has it in memory.
+    /// Replies with the cached conversation summaries of the channels that this shard leads.
     pub(crate) fn known_summaries(
         &mut self,
         ctx: &mut Context,
@@ -133,7 +134,7 @@ impl Store {
     }
 }
 
-/// Messages for a caller; on another node no more than a link takes.
+/// Replies with messages, truncated to the link limit for a remote caller.
 fn reply_messages(
     ctx: &mut Context,
     caller: Caller,
@@ -150,7 +151,8 @@ fn reply_messages(
     ctx.reply(caller, Reply::Messages(messages));
 }
 
-/// Single messages for a caller; on another node no more than a link takes, but the first.
+/// Replies with individually found messages. For a remote caller, truncates to the link limit but
+/// always keeps the first.
 pub(crate) fn reply_found(
     ctx: &mut Context,
     caller: Caller,
@@ -174,8 +176,8 @@ pub(crate) fn reply_found(
     ctx.reply(caller, Reply::Found(found));
 }
 
-/// Summaries for a caller; on another node without the messages that a link does not take, and where only the
-/// place is wanted without contents.
+/// Replies with summaries. For a remote caller, omits messages beyond the link limit and the
+/// payloads of position-only queries.
 fn reply_summaries(
     ctx: &mut Context,
     caller: Caller,

@@ -1,7 +1,7 @@
-//! What a shard keeps of the state store in memory, and reads that are under way.
+//! A shard's cache of the state store, and its in-flight storage reads.
 //!
-//! A step never waits: whoever needs rows that are not here leaves a [`Task`], and goes on when they
-//! have come.
+//! A turn never blocks: on a cache miss, the caller leaves a [`Task`] that runs once the rows are
+//! loaded.
 
 mod cache;
 mod channel;
@@ -40,12 +40,12 @@ pub(crate) use self::{
     tail::Window,
 };
 
-/// A channel or user that could not be read is asked for again after this time.
+/// The delay before a failed load is retried.
 const RETRY_READ_MS: u64 = 500;
-/// When nobody has asked for anything in them for so long, caches keep no more than so many bytes each.
+/// After this long without an access, each cache shrinks to [`IDLE_SIZE`] bytes.
 const REST_MS: u64 = 10_000;
 const REST_SIZE: usize = 256 << 10;
-/// Users that are read together: other reads wait for them.
+/// The maximum number of users per read, since other reads queue behind it.
 const USERS_PER_READ_MAX: usize = 64;
 
 #[derive(Debug, Default)]
@@ -55,48 +55,48 @@ pub(crate) struct Store {
     streams: Cache<StreamKey, Stream, Task>,
     recents: Recents,
     reads: Reads,
-    /// `Now::mono_ms` when somebody asked for a value last, and whether the caches were emptied since.
+    /// The time of the last access (`Now::mono_ms`), and whether the caches have been shrunk since.
     used_ms: u64,
     is_resting: bool,
 }
 
-/// Reads that are under way.
+/// In-flight storage reads.
 #[derive(Debug, Default)]
 struct Reads {
     open: Map<ReadId, Purpose>,
     last: u64,
-    /// Channels, users and streams that could not be read, and when each is asked for again.
+    /// Failed loads, with their retry times.
     failed: VecDeque<(u64, Purpose)>,
 }
 
-/// What a read of the state store is for.
+/// The purpose of a state store read.
 #[derive(Debug)]
 pub(crate) enum Purpose {
     /// A channel for the cache.
     Channel(ChannelId),
     /// A user for the cache.
     User(Name),
-    /// Users of a slot for the cache.
+    /// Several users of one Raft group for the cache.
     Users(SlotId, Vec<Name>),
     /// A stream for the cache.
     Stream(StreamKey),
-    /// An answer for a caller of the API.
+    /// Rows for a caller of the API.
     Api(Caller),
     /// Messages for a caller of the API.
     Messages(MessagesRead),
     /// Summaries for a caller of the API.
     Summaries(SummariesRead),
-    /// The next webhook events of a slot, for the time that this shard leads it.
+    /// A Raft group's next webhook events, for one period of leadership.
     Notices(SlotId, u64),
-    /// The oldest ones.
+    /// A Raft group's oldest webhook events, for expiry.
     OldNotices(SlotId, u64),
 }
 
-/// What has come of a read.
+/// The result of a read.
 pub(crate) enum Loaded {
-    /// These go on.
+    /// A value was cached, and these tasks can resume.
     Woken(Vec<Task>),
-    /// Rows for somebody else than the caches.
+    /// Rows that are not for the caches.
     Rows(Purpose, Rows),
 }
 
@@ -125,7 +125,7 @@ impl Reads {
         ctx.out.effects.push(Effect::Read { id, slot, read });
     }
 
-    /// Asks for a channel, a user or a stream.
+    /// Starts loading a channel, user or stream.
     fn load(&mut self, ctx: &mut Context, purpose: Purpose) {
         let slot_count = ctx.settings.slot_count;
         let (slot, read) = match &purpose {
@@ -133,7 +133,7 @@ impl Reads {
             Purpose::User(uid) => (ctx.slot_of(uid), Read::User(uid.clone())),
             Purpose::Users(slot, uids) => (*slot, Read::Users(uids.clone())),
             Purpose::Stream(key) => (key.slot(slot_count), Read::Stream(key.clone())),
-            // Each is read once: their callers are told what comes.
+            // These are never retried: their callers handle the result.
             Purpose::Api(_)
             | Purpose::Messages(_)
             | Purpose::Summaries(_)
@@ -145,9 +145,9 @@ impl Reads {
 }
 
 impl Store {
-    // ---- what is here ----
+    // ---- cache access ----
 
-    /// A channel; `None`: `waiting` goes on when it is loaded.
+    /// Returns a cached channel. On a miss, loads it and then runs `waiting`.
     pub(crate) fn channel(
         &mut self,
         ctx: &mut Context,
@@ -162,7 +162,7 @@ impl Store {
         None
     }
 
-    /// A user; `None`: `waiting` goes on when it is loaded.
+    /// Returns a cached user. On a miss, loads it and then runs `waiting`.
     pub(crate) fn user(
         &mut self,
         ctx: &mut Context,
@@ -177,7 +177,8 @@ impl Store {
         None
     }
 
-    /// How many of these users of a slot are not in memory; `waiting` goes on when each is loaded.
+    /// Loads the uncached users among `uids` and returns their number. `waiting` runs once for
+    /// each.
     pub(crate) fn missing_users<'a>(
         &mut self,
         ctx: &mut Context,
@@ -199,7 +200,7 @@ impl Store {
         missing
     }
 
-    /// A stream; `None`: `waiting` goes on when it is loaded.
+    /// Returns a cached stream. On a miss, loads it and then runs `waiting`.
     pub(crate) fn stream(
         &mut self,
         ctx: &mut Context,
@@ -219,7 +220,7 @@ impl Store {
         self.channels.get(id)
     }
 
-    /// A user's own channel if it is in memory.
+    /// A user's personal channel, if it is cached.
     pub(crate) fn loaded_personal(&mut self, uid: &str) -> Option<&mut Channel> {
         self.channels.get(&ChannelRef { id: uid, kind: kind::PERSON })
     }
@@ -229,12 +230,12 @@ impl Store {
         self.streams.get(key)
     }
 
-    /// How many wait for a channel that is not in memory.
+    /// The number of tasks waiting for a channel to load.
     pub(crate) fn waiting_for_channel(&self, id: &ChannelId) -> usize {
         self.channels.waiting_count(id)
     }
 
-    /// The same for a user.
+    /// The number of tasks waiting for a user to load.
     pub(crate) fn waiting_for_user(&self, uid: &Name) -> usize {
         self.users.waiting_count(uid)
     }
@@ -258,32 +259,32 @@ impl Store {
         }
     }
 
-    /// A stream has grown or shrunk.
+    /// Recomputes a stream's cached size.
     pub(crate) fn resize_stream(&mut self, key: &StreamKey) {
         self.streams.resize(key, Stream::size);
     }
 
-    /// Keeps a channel in memory until it is let go.
+    /// Pins or unpins a channel. Pinned values are never evicted.
     pub(crate) fn pin_channel(&mut self, id: &ChannelId, pin: bool) {
         self.channels.pin(id, pin);
     }
 
-    /// The same for a user.
+    /// Pins or unpins a user.
     pub(crate) fn pin_user(&mut self, uid: &Name, pin: bool) {
         self.users.pin(uid, pin);
     }
 
-    /// The same for a stream.
+    /// Pins or unpins a stream.
     pub(crate) fn pin_stream(&mut self, key: &StreamKey, pin: bool) {
         self.streams.pin(key, pin);
     }
 
-    /// A channel goes on with this message.
+    /// Updates the history cache with a newly stored message.
     pub(crate) fn note_message(&mut self, message: &SharedMessage) {
         self.recents.push(message);
     }
 
-    /// The sends that wait at the gates of a slot's channels: they go.
+    /// Removes the sends waiting at the gates of a Raft group's channels.
     pub(crate) fn take_gated(
         &mut self,
         slot: SlotId,
@@ -301,14 +302,14 @@ impl Store {
         (self.channels.count(), self.users.count(), self.streams.count())
     }
 
-    // ---- what is read ----
+    // ---- storage reads ----
 
-    /// Reads something that is not for the caches.
+    /// Starts a read that bypasses the caches.
     pub(crate) fn read(&mut self, ctx: &mut Context, slot: SlotId, read: Read, purpose: Purpose) {
         self.reads.begin(ctx, slot, read, purpose);
     }
 
-    /// Rows have come.
+    /// Handles the result of a read.
     pub(crate) fn on_rows(&mut self, ctx: &mut Context, id: ReadId, rows: Rows) -> Option<Loaded> {
         let purpose = self.reads.open.swap_remove(&id)?;
         let woken = match (purpose, rows) {
@@ -349,10 +350,10 @@ impl Store {
                     | Purpose::OldNotices(..) => return Some(Loaded::Rows(purpose, rows)),
                 };
                 ctx.warn(format!("{what} cannot be read: {}", failure_of(&rows)));
-                // Asked at once, a store that fails would be asked as fast as it answers.
+                // Back off, so that a failing store is not retried in a tight loop.
                 let due_ms = ctx.now.mono_ms + RETRY_READ_MS;
                 if let Purpose::Users(_, uids) = purpose {
-                    // Each by itself: one that can't be read must not keep the others away.
+                    // Retry individually, so that one unreadable user does not block the others.
                     let each = uids.into_iter().map(|uid| (due_ms, Purpose::User(uid)));
                     self.reads.failed.extend(each);
                 } else {
@@ -364,12 +365,12 @@ impl Store {
         Some(Loaded::Woken(woken))
     }
 
-    /// When rows that could not be read are asked for again.
+    /// The time of the next retry of a failed load.
     pub(crate) fn retry_at_ms(&self) -> Option<u64> {
         self.reads.failed.front().map(|(due, _)| *due)
     }
 
-    /// Asks again for rows that could not be read.
+    /// Retries the failed loads that are due.
     pub(crate) fn retry_reads(&mut self, ctx: &mut Context) {
         while let Some((_, purpose)) =
             self.reads.failed.pop_front_if(|(due, _)| *due <= ctx.now.mono_ms)
@@ -378,11 +379,11 @@ impl Store {
         }
     }
 
-    /// The rows of a slot are others now: what was asked before is asked again, an answer that is
-    /// still on its way is not heeded.
+    /// Invalidates a Raft group whose state has been replaced. In-flight loads are restarted, and
+    /// their stale results are ignored.
     pub(crate) fn forget_slot(&mut self, ctx: &mut Context, slot: SlotId) {
         let slot_count = ctx.settings.slot_count;
-        // The entry that waited for them is part of what was opened.
+        // The new state already includes the entry that was waiting.
         let stale = |task: &Task| matches!(task, Task::RowForApply { .. });
         self.channels.forget(|channel| channel.slot(slot_count) == slot, stale);
         self.users.forget(|uid| SlotId::of(uid, slot_count) == slot, stale);
@@ -407,14 +408,13 @@ impl Store {
         }
     }
 
-    // ---- bounds ----
+    // ---- eviction ----
 
-    /// Keeps the caches within their bound. Over it stay only rows that something waits with: for
-    /// each slot those of the entry that it applies, channels with sends at the gate or command
-    /// cursors on their way, and users whose login also needs the personal channel. Evicted, they
-    /// would be asked for without end.
+    /// Evicts until the caches fit their limits. Only rows in use may exceed them: those of each
+    /// entry being applied, channels with waiting sends or pending command cursors, and users whose
+    /// login is still loading the personal channel. Evicting these would reload them endlessly.
     ///
-    /// When nobody has asked for any for a while, little is kept: what is asked for is read again.
+    /// Idle caches shrink to [`IDLE_SIZE`].
     pub(crate) fn shrink(&mut self, ctx: &Context) {
         let used = [
             self.channels.take_used(),
@@ -436,13 +436,13 @@ impl Store {
         let logs_in =
             |uid: &Name, _: &User| channels.is_loading(&ChannelId::new(uid.clone(), kind::PERSON));
         self.users.shrink(share(size_max / 2), rests, logs_in);
-        // One that something waits for is pinned.
+        // Streams in use are pinned.
         self.streams.shrink(share(size_max / 8), rests, |_, _| false);
         self.recents.shrink(share(size_max / 4), rests);
         self.is_resting |= rests;
     }
 
-    /// When a shard that has nothing to do lets go of what it keeps.
+    /// The time at which the caches become idle and are shrunk.
     pub(crate) fn rests_at_ms(&self) -> Option<u64> {
         let rows = self.channels.size().max(self.users.size()).max(self.streams.size());
         let size = rows.max(self.recents.size());

@@ -1,10 +1,11 @@
-//! Where histories end, kept in memory after somebody has read them: what conversations show of
-//! their channels, and the last page of a history, cost the store nothing.
+//! Caches the tail of recently read histories, so that conversation summaries and the last page of
+//! a history need no storage read.
 //!
-//! Of a channel the newest messages are kept, and the last seq that each reader sent itself; apply keeps them up
-//! to date. The API puts one question to each shard that leads channels of a user's conversations
-//! ([`Request::KnownSummaries`](crate::request::Request)), and asks slots only for what is not there. A list that is
-//! cut is asked twice: for the newest message of each conversation, and then for what the few that are shown have.
+//! Each channel has its newest messages and the last seq sent by each reader; apply keeps both
+//! current. The API sends one request to each shard that leads any of a user's conversations
+//! ([`Request::KnownSummaries`](crate::request::Request)), and queries Raft groups only for misses.
+//! A truncated list takes two passes: the newest message of every conversation, then the details of
+//! the few returned.
 
 use std::hash::BuildHasher as _;
 
@@ -21,29 +22,29 @@ use crate::{
     row::{Summary, SummaryQuery},
 };
 
-/// Users of one channel whose own last seq is remembered.
+/// The maximum number of users per channel whose last sent seq is cached.
 const READER_COUNT_MAX: usize = 1_024;
-/// Counters of messages; two channels may share one.
+/// The number of version counters. Channels may share one.
 const COUNTER_COUNT: usize = 4_096;
 
-/// The end of a channel's history.
+/// The cached end of one channel's history.
 #[derive(Debug)]
 struct End {
     last_seq: u64,
     tail: Tail,
-    /// By users who have asked: the last seq that each sent itself; 0: none.
+    /// The last seq sent by each reader; 0 if none.
     own_seqs: Map<Name, u64>,
 }
 
-/// The ends of channels that were read lately, bounded in bytes.
+/// The histories of recently read channels, bounded in bytes.
 #[derive(Debug)]
 pub(crate) struct Recents {
     ends: Cache<ChannelId, End, ()>,
     counters: Box<[u32]>,
 }
 
-/// How many messages a channel had, about, when a read of it was asked for. If it is the same when
-/// the rows come, they are still the end of its history.
+/// A channel's message counter when a read began. If it is unchanged when the rows arrive, they are
+/// still the end of the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment(u32);
 
@@ -62,7 +63,7 @@ impl End {
         160 + self.tail.size() + 80 * self.own_seqs.len()
     }
 
-    /// The last seq that the user sent, exact above `read_to`; `None`: only the store knows.
+    /// The last seq that the user sent, exact above `read_to`; `None` if that needs a storage read.
     fn own_seq(&self, uid: &Name, read_to: u64) -> Option<u64> {
         let known = self.own_seqs.get(uid).copied();
         known.or_else(|| self.tail.last_of(uid)).or_else(|| {
@@ -74,7 +75,7 @@ impl End {
 }
 
 impl Recents {
-    /// A channel goes on with this message.
+    /// Appends a newly stored message.
     pub(crate) fn push(&mut self, message: &SharedMessage) {
         let place = place_of(&message.channel);
         if let Some(counter) = self.counters.get_mut(place) {
@@ -89,17 +90,17 @@ impl Recents {
         self.ends.resize(&message.channel, End::size);
     }
 
-    /// Now, for [`Recents::keep_messages`] and [`Recents::keep_summary`].
+    /// The channel's current version, for [`Self::insert_messages`] and [`Self::insert_summary`].
     pub(crate) fn moment(&self, channel: &ChannelId) -> Moment {
         Moment(self.counters.get(place_of(channel)).copied().unwrap_or(0))
     }
 
-    /// The last seq of a channel that was read lately.
+    /// The last seq of a cached channel.
     pub(crate) fn last_seq(&mut self, channel: &ChannelId) -> Option<u64> {
         Some(self.ends.get(channel)?.last_seq)
     }
 
-    /// The messages of a window, if all of them are here.
+    /// The messages in a range, if all are cached.
     pub(crate) fn messages(
         &mut self,
         channel: &ChannelId,
@@ -112,7 +113,7 @@ impl Recents {
         }
     }
 
-    /// What a conversation shows of the channel, if all of it is here.
+    /// A conversation summary, if it can be built from the cache.
     pub(crate) fn summary(&mut self, uid: &Name, query: &SummaryQuery) -> Option<Summary> {
         let end = self.ends.get(&query.channel)?;
         let own_seq = if query.wants_place_only() { 0 } else { end.own_seq(uid, query.read_to)? };
@@ -126,7 +127,7 @@ impl Recents {
         Some(Summary { last_seq: end.last_seq, own_seq, recents })
     }
 
-    /// Messages were read of a window that goes up to the channel's end, whatever that is.
+    /// Caches the result of a read that extended to the channel's latest message.
     pub(crate) fn keep_messages(
         &mut self,
         channel: &ChannelId,
@@ -140,7 +141,7 @@ impl Recents {
         }
     }
 
-    /// A user's summary was read; without the user only where the channel ends.
+    /// Caches a summary read from storage. Without `uid`, no per-user state is cached.
     pub(crate) fn keep_summary(
         &mut self,
         channel: &ChannelId,
@@ -182,7 +183,7 @@ impl Recents {
         }
     }
 
-    /// The rows of these channels are others now.
+    /// Invalidates the matching channels, and the results of all in-flight reads.
     pub(crate) fn forget(&mut self, matches: impl Fn(&ChannelId) -> bool) {
         self.ends.forget(matches, |()| false);
         for counter in &mut self.counters {
@@ -190,17 +191,17 @@ impl Recents {
         }
     }
 
-    /// See [`Cache::shrink`].
+    /// See [`ClockCache::shrink`].
     pub(crate) fn shrink(&mut self, size_max: usize, rests: bool) {
         self.ends.shrink(size_max, rests, |_, _| false);
     }
 
-    /// See [`Cache::take_used`].
+    /// See [`ClockCache::take_used`].
     pub(crate) fn take_used(&mut self) -> bool {
         self.ends.take_used()
     }
 
-    /// Bytes, about.
+    /// The approximate size in bytes.
     pub(crate) fn size(&self) -> usize {
         self.ends.size()
     }
@@ -230,13 +231,13 @@ mod tests {
         SummaryQuery { channel: channel(), after, count_max, read_to }
     }
 
-    /// What is known for a user: its own last seq, and the seqs of recent messages.
+    /// A user's cached last sent seq, and the seqs of the recent messages.
     fn known(recents: &mut Recents, uid: &str, query: &SummaryQuery) -> Option<(u64, Vec<u64>)> {
         let summary = recents.summary(&uid.into(), query)?;
         Some((summary.own_seq, summary.recents.iter().map(|message| message.seq).collect()))
     }
 
-    /// Channel of nine messages, the last two read; `ann` wrote the third.
+    /// A channel with nine messages, the last two cached. `ann` sent the third.
     fn read_by_bob() -> Recents {
         let mut recents = Recents::default();
         let asked = recents.moment(&channel());

@@ -1,14 +1,16 @@
-//! The rules of one stream (docs/http-api.md#append-an-event): a function of its state and the event.
+//! The state machine of one stream (docs/http-api.md#append-an-event): a pure function of its state
+//! and the event.
 //!
-//! A lane keeps in memory what it needs for the next event, not its text: the text lies in the store
-//! in parts, and only the last one is here, to be written again with what comes. Each part holds
-//! digests of its events; those of the last parts tell an event that comes again, because a back end
-//! repeats a call, or the cluster does when a leader was lost.
+//! A substream caches only the state needed for the next event. Its text is stored in parts, and
+//! only the last part is in memory, to be rewritten as it grows. Each part holds digests of its
+//! events. Those of the latest parts detect duplicates from backend retries and from retransmission
+//! after a failover.
 //!
-//! Back ends number events anew in each turn, or give all the id of a model's answer, or a time in
-//! seconds. So only the last event of a lane can have come again, with its id, type and content, and a delta
-//! only where ids have differed so far. What the cluster repeats is known by its request. Entries before
-//! format 3 go by other rules: any event that is remembered can have come again.
+//! Event IDs are not reliably unique: backends restart numbering in each conversation turn, reuse a
+//! model response's ID, or use a timestamp in seconds. So an event is a duplicate only if its ID,
+//! type and payload match the substream's last event, and a delta only if IDs have been distinct so
+//! far. Retransmissions within the cluster are detected by request digest. For entries before
+//! format 3, a match with any retained event is a duplicate.
 
 mod lane;
 
@@ -34,18 +36,18 @@ pub(crate) struct Stream {
     pending: Vec<StreamPart>,
 }
 
-/// How clients hear of an event.
+/// Whether and how an event is pushed to clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Push {
-    /// They don't: they have.
+    /// Not pushed: clients already have it.
     None,
-    /// In the order of this number.
+    /// Pushed, ordered by this version.
     Next(u64),
-    /// Though nothing has changed, as in v2.
+    /// Pushed although nothing changed, as in WuKongIM v2.
     Again,
 }
 
-/// What became of an event.
+/// The result of applying an event.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Applied {
     pub(crate) place: EventPlace,
@@ -54,7 +56,7 @@ pub(crate) struct Applied {
 }
 
 impl Stream {
-    /// The stream of these rows: head, lanes, and at least the last parts of each text.
+    /// Restores a stream from its head, its substreams and at least the last parts of each text.
     pub(crate) fn new(rows: Vec<StreamPart>) -> Self {
         let mut this = Self::default();
         for row in rows {
@@ -79,7 +81,7 @@ impl Stream {
         this
     }
 
-    /// About how many bytes it takes.
+    /// The approximate size in bytes.
     pub(crate) fn size(&self) -> usize {
         let of_lane = |(key, state): (&Name, &LaneState)| {
             let parts =
@@ -89,14 +91,15 @@ impl Stream {
         256 + self.head.from.len() + self.lanes.iter().map(of_lane).sum::<usize>()
     }
 
-    /// Its message was stored. The last one that has the number counts.
+    /// Links the stream to its stored message. The latest message with its client message number
+    /// wins.
     pub(crate) fn anchor(&mut self, from: &Name, message_id: i64) {
         self.head.from = from.clone();
         self.head.message_id = message_id;
         self.head_changed = true;
     }
 
-    /// For the claim of a client number: `channel` wants it. Who has it stands in the head then.
+    /// Tries to claim a client message number for `channel`. The head then names the owner.
     pub(crate) fn claim(&mut self, channel: &ChannelId, from: &Name, replaces: bool, ms: i64) {
         let head = &mut self.head;
         let is_free = head.claimed_ms == 0
@@ -113,7 +116,7 @@ impl Stream {
         self.head_changed = true;
     }
 
-    /// An event of an entry before format 3. `time_ms` is that of the entry.
+    /// Applies an event from an entry before format 3. `time_ms` is the entry's timestamp.
     pub(crate) fn apply(
         &mut self,
         event: &StreamEvent,
@@ -122,7 +125,7 @@ impl Stream {
         self.take(event, None, time_ms)
     }
 
-    /// An event.
+    /// Applies an event from an entry of format 3 or later.
     pub(crate) fn append(
         &mut self,
         append: &StreamAppend,
@@ -199,7 +202,7 @@ impl Stream {
         Applied { place, message_id, push }
     }
 
-    /// The rows that have changed since they were taken last.
+    /// Takes the rows changed since the last call.
     pub(crate) fn take_rows(&mut self) -> Vec<StreamPart> {
         let mut rows = std::mem::take(&mut self.pending);
         if std::mem::take(&mut self.head_changed) {
@@ -215,12 +218,12 @@ impl Stream {
     }
 }
 
-/// The status of what is stored: empty for a lane that has not ended.
+/// The status reported for a stored event; empty if the substream has not ended.
 fn stored_status(state: &LaneState) -> &'static str {
     if state.lane.status.is_end() { state.lane.status.name() } else { "" }
 }
 
-/// The size of the stream after an event, unless a bound says no.
+/// The stream's size after an event, or an error if it would exceed a limit.
 fn size_after(
     size: u64,
     lane: &Lane,

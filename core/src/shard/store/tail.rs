@@ -1,22 +1,22 @@
-//! The newest messages of a channel, as far as they are kept in memory.
+//! The cached newest messages of a channel.
 
 use std::collections::{VecDeque, vec_deque};
 
 use crate::message::SharedMessage;
 
-/// Messages that are kept of one channel, and bytes of their content.
+/// Limits per channel: the number of messages and their payload bytes.
 const COUNT_MAX: usize = 64;
 const SIZE_MAX: usize = 64 << 10;
 
-/// Messages without a gap, up to the channel's last.
+/// Contiguous messages ending with the channel's latest.
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
     messages: VecDeque<SharedMessage>,
     size: usize,
 }
 
-/// Seqs that are asked for: `first..=last`, at most `count_max`, the lowest if `from_start`, else
-/// the highest.
+/// A requested range of seqs, `first..=last`, limited to `count_max`: the lowest if `from_start`,
+/// otherwise the highest.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
     pub(crate) first: u64,
@@ -26,8 +26,8 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// The lowest and the highest seq of the answer, given the channel's last seq; `None`: there is
-    /// nothing to answer.
+    /// The lowest and highest seq of the result, given the channel's last seq; `None` if the result
+    /// is empty.
     pub(crate) fn ends(self, last_seq: u64) -> Option<(u64, u64)> {
         let high = self.last.min(last_seq);
         let more = u64::try_from(self.count_max).unwrap_or(u64::MAX).checked_sub(1)?;
@@ -44,7 +44,7 @@ impl Window {
 }
 
 impl Tail {
-    /// The end of what was read up to the channel's last message.
+    /// Builds a tail from messages that end with the channel's latest.
     pub(crate) fn of<'a>(messages: impl ExactSizeIterator<Item = &'a SharedMessage>) -> Self {
         let mut tail = Self::default();
         let surplus = messages.len().saturating_sub(COUNT_MAX);
@@ -58,7 +58,7 @@ impl Tail {
         self.messages.len()
     }
 
-    /// The seq of the oldest message that is here.
+    /// The seq of the oldest cached message.
     pub(crate) fn first_seq(&self) -> Option<u64> {
         Some(self.messages.front()?.seq)
     }
@@ -69,7 +69,7 @@ impl Tail {
         newest_first.find(|message| &*message.from == sender).map(|message| message.seq)
     }
 
-    /// The channel goes on with this message.
+    /// Appends the channel's next message.
     pub(crate) fn push(&mut self, message: SharedMessage) {
         // `jindou data repair` can leave gaps in a channel.
         if self.messages.back().is_some_and(|last| last.seq + 1 != message.seq) {
@@ -83,12 +83,12 @@ impl Tail {
         }
     }
 
-    /// About how many bytes it takes.
+    /// The approximate size in bytes.
     pub(crate) fn size(&self) -> usize {
         64 + 256 * self.messages.len() + self.size
     }
 
-    /// The messages with these seqs, if all of them are here.
+    /// The messages with these seqs, if all are cached.
     pub(crate) fn range(
         &self,
         (low, high): (u64, u64),

@@ -15,19 +15,19 @@ use crate::{
     secret,
 };
 
-/// For so long it is remembered that a user has left a channel: a call that says what it has read there may
-/// wait for a network.
+/// How long the tombstone of a left channel is retained, because a read-position update may be
+/// delayed while its client is offline.
 const LEFT_MS: i64 = 30 * 24 * 3_600_000;
 
-/// What the home of a uid keeps of it.
+/// A user's cached state.
 #[derive(Debug)]
 pub(crate) struct User {
     uid: Name,
     devices: Map<u8, Device>,
     conversations: Map<ChannelId, Conversation>,
-    /// Devices with positions of their own in the commands of the user's channels.
+    /// Devices that have their own command cursors.
     command_devices: Map<Name, CommandDevice>,
-    /// What it has not read in all, while somebody wants to know.
+    /// The cached total unread count, while it is in demand.
     unread: Option<Box<Unread>>,
 }
 
@@ -42,7 +42,7 @@ impl User {
         }
     }
 
-    /// About how many bytes it takes.
+    /// The approximate size in bytes.
     pub(crate) fn size(&self) -> usize {
         let command_devices = self.command_devices.values().map(CommandDevice::size);
         192 + self.uid.len()
@@ -88,7 +88,7 @@ impl User {
         rows.push(Row::Device { uid, device_flag: flag, device });
     }
 
-    /// Every conversation, in no order.
+    /// All conversations, in unspecified order.
     pub(crate) fn conversations(&self) -> Vec<(ChannelId, Conversation)> {
         let there = self.conversations.iter().filter(|(_, row)| !row.has_left());
         there.map(|(c, row)| (c.clone(), *row)).collect()
@@ -102,13 +102,13 @@ impl User {
         list
     }
 
-    /// Whether there is one with this channel, which the user may see or not.
+    /// Whether the user has a conversation with this channel, even a hidden one.
     pub(crate) fn has_conversation(&self, channel: &ChannelId) -> bool {
         self.conversations.get(channel).is_some_and(|row| !row.has_left())
     }
 
-    /// Those of them whose commands are for the user. A release before this one left the row to whoever
-    /// left a channel, but took the conversation.
+    /// The command conversations whose messages the user should still receive. An earlier release
+    /// deleted the conversation of a user leaving a channel, but not its cursor.
     pub(crate) fn own_command_conversations(&self) -> Vec<(ChannelId, Conversation)> {
         let mut list = self.command_conversations();
         list.retain(|(channel, _)| {
@@ -118,7 +118,7 @@ impl User {
         list
     }
 
-    /// Whether commands were fetched that are not acknowledged.
+    /// Whether any fetched command messages are unacknowledged.
     pub(crate) fn has_fetched(&self) -> bool {
         self.conversations.values().any(|row| row.fetched_to > 0 && !row.is_hidden())
     }
@@ -128,7 +128,8 @@ impl User {
         self.conversations.get(channel).is_some_and(|row| row.read_to < seq)
     }
 
-    /// Commands were fetched up to these positions; all others are void.
+    /// Records the positions up to which command messages were fetched, and clears those of all
+    /// other channels.
     pub(crate) fn mark_fetched(&mut self, positions: &[(ChannelId, u64)], rows: &mut Vec<Row>) {
         let positions: Map<&ChannelId, u64> =
             positions.iter().map(|(id, seq)| (id, *seq)).collect();
@@ -140,7 +141,7 @@ impl User {
         }
     }
 
-    /// What was fetched is read.
+    /// Marks all fetched command messages as read.
     pub(crate) fn ack_fetched(&mut self, rows: &mut Vec<Row>) {
         for (channel, row) in self.command_conversations() {
             if row.fetched_to > 0 {
@@ -160,7 +161,7 @@ impl User {
         rows.push(Row::Conversation { uid, channel, conversation: Some(row) });
     }
 
-    /// A conversation becomes what an import says.
+    /// Overwrites a conversation with imported values.
     pub(crate) fn put_conversation(&mut self, new: &ImportedConversation, rows: &mut Vec<Row>) {
         let channel = new.channel.clone();
         let old = self.conversations.get(&channel).copied();
@@ -169,7 +170,7 @@ impl User {
             deleted_to: new.deleted_to,
             created_ms: new.created_ms,
             updated_ms: new.updated_ms,
-            // Whoever had left the channel is back.
+            // An import clears the tombstone of a left channel.
             fetched_to: old.filter(|row| !row.has_left()).map_or(0, |row| row.fetched_to),
         };
         if old != Some(row) {
@@ -186,7 +187,7 @@ impl User {
         }
     }
 
-    /// Forgets which channels the user has left long ago.
+    /// Deletes the expired tombstones of left channels.
     fn forget_left(&mut self, time_ms: i64, rows: &mut Vec<Row>) {
         let is_over =
             |row: &Conversation| row.has_left() && row.updated_ms.saturating_add(LEFT_MS) < time_ms;
@@ -196,7 +197,8 @@ impl User {
         }
     }
 
-    /// Carries out one change; a read position never moves back but by `Join` and `Reopen` (G10).
+    /// Applies one conversation change. Only `Join` and `Reopen` can move a read position backwards
+    /// (G10).
     pub(crate) fn change(
         &mut self,
         channel: &ChannelId,
@@ -250,7 +252,8 @@ impl User {
             ) => return,
         };
         self.write(channel.clone(), Conversation { updated_ms: time_ms, ..new }, rows);
-        // The user's own command has made the row: its other devices have yet to get it.
+        // The user's own command message created the cursor; the user's other devices still need
+        // that message.
         if let (OpenIfAbsent { read_to: 1.. }, None) = (action, old) {
             self.hold_devices(channel, new.read_to - 1, rows);
         }

@@ -1,9 +1,9 @@
-//! What a slot has to tell the receiver of webhooks (docs/http-api.md#webhooks, decision 0013): rows of its
-//! state, fed to the node's sender in order by whoever leads, a bounded window at a time. A row goes
-//! when the receiver has taken it.
+//! A Raft group's webhook queue (docs/http-api.md#webhooks, decision 0013). Events are replicated
+//! rows. The leader feeds them to its node's sender in order, one bounded window at a time, and
+//! deletes each row once the receiver has acknowledged it.
 //!
-//! An event is a row without content: the message is read when its turn comes, so that events survive what
-//! the message survives. Who is offline is asked of the recipients' leaders at that moment.
+//! A row has no payload: the message is read at dispatch time, so an event is as durable as its
+//! message. Offline recipients are determined at the same time, by querying their presence owners.
 
 mod offline;
 mod status;
@@ -32,55 +32,56 @@ use crate::{
     row::{Read, Rows},
 };
 
-/// Events of one slot that may be under way.
+/// The maximum number of in-flight events per Raft group.
 const WINDOW_COUNT_MAX: usize = 512;
-/// And what their content may take, in bytes.
+/// The maximum size of those events, in bytes.
 const WINDOW_SIZE_MAX: usize = 512 << 10;
-/// Events that are given up in one command.
+/// The maximum number of events dropped by one command.
 const DROP_COUNT_MAX: usize = 4_096;
-/// How often the oldest are looked at, whether they are too old.
+/// The interval between checks for expired events.
 const AGE_CHECK_MS: u64 = 30_000;
 
-/// What is under way to the receiver, by slot that this shard leads. Never knows how it is sent.
+/// In-flight webhook events for each Raft group that this shard leads. Independent of the
+/// transport.
 #[derive(Debug, Default)]
 pub(crate) struct Webhook(Map<SlotId, Feed>);
 
-/// What events are made of.
+/// The state from which events are built.
 pub(crate) struct Sources<'a> {
     pub(crate) store: &'a mut Store,
     pub(crate) slots: &'a mut Slots,
     pub(crate) presence: &'a Presence,
 }
 
-/// What the leader of a slot has under way.
+/// The dispatch state of one Raft group's leader.
 #[derive(Debug, Default)]
 struct Feed {
-    /// Which time this shard leads: answers to an earlier one count for nothing.
+    /// Identifies this period of leadership. Responses from earlier ones are ignored.
     incarnation: u64,
     /// The number of the next row for the window.
     next: u64,
     is_reading: bool,
-    /// From the first that is under way on, by number. What is done behind it is done again by
-    /// another leader: one event that the receiver refuses holds up no other.
+    /// All events from the oldest in flight onwards, by number. A rejected event does not block
+    /// later ones, but a new leader resends those completed after it.
     window: VecDeque<UnderWay>,
-    /// How many of them are under way, and what their content takes.
+    /// The number and size of the window's events that are still in flight.
     open_count: usize,
     size: usize,
-    /// Messages that are not stored and under way.
+    /// In-flight events for unstored messages.
     without_row: Map<u64, UnderWay>,
     next_without_row: u64,
-    /// Those whose recipients are being looked up.
+    /// Events whose offline recipients are being looked up.
     lookups: Map<u64, Lookup>,
     listings: Map<ChannelId, Listing>,
     is_dropping: bool,
     next_age_check_ms: u64,
-    /// What `next` was at that look.
+    /// The value of `next` at the last age check.
     seen_next: Option<u64>,
-    /// Who was online when another led is looked for then, from this key on.
+    /// The time and starting key of the next scan for devices that have not reconnected.
     away: Option<(u64, String)>,
-    /// Somebody may be online whom the slot does not remember.
+    /// Whether some online devices may not be recorded in the Raft group.
     may_not_remember: bool,
-    /// The receiver has heard of them, by the rules of before.
+    /// Whether those devices were already reported to the receiver, before format 3.
     is_told: bool,
 }
 
@@ -88,7 +89,7 @@ struct Feed {
 struct UnderWay {
     number: u64,
     total: u64,
-    /// What has to be told, or decided, until it is done.
+    /// The number of notifications still outstanding for this event.
     left: u8,
     size: usize,
 }
@@ -106,8 +107,8 @@ impl Feed {
         self.window.get_mut(place)
     }
 
-    /// One of the window is done. What is done from the front leaves it; gives the last of those, with its
-    /// total.
+    /// Completes one event and removes the window's completed prefix. Returns the number and
+    /// running total of the last event removed.
     fn close(&mut self, size: usize) -> Option<(u64, u64)> {
         self.open_count = self.open_count.saturating_sub(1);
         self.size = self.size.saturating_sub(size);
@@ -132,7 +133,7 @@ fn tells_anything(ctx: &Context) -> bool {
 }
 
 impl Webhook {
-    /// Whether something must be looked after though nothing happens.
+    /// Whether housekeeping is needed even if no event arrives.
     pub(crate) fn is_busy(&self, slots: &Slots) -> bool {
         self.0.keys().any(|slot| self.is_slot_busy(slots, *slot))
     }
@@ -148,12 +149,12 @@ impl Webhook {
         self.0.get(&slot).is_some_and(|feed| has_work(feed) || has_rows(slot))
     }
 
-    /// Another leads: what is under way counts no more.
+    /// Abandons a Raft group's in-flight events after leadership is lost.
     pub(crate) fn end(&mut self, slot: SlotId) {
         self.0.swap_remove(&slot);
     }
 
-    /// This shard leads the slot now: begins with the oldest.
+    /// Starts dispatching from the oldest event when this shard becomes leader.
     pub(crate) fn begin(&mut self, ctx: &mut Context, sources: &mut Sources<'_>, slot: SlotId) {
         let incarnation = ctx.next_number();
         let next_age_check_ms = ctx.now.mono_ms;
@@ -165,7 +166,7 @@ impl Webhook {
         self.feed(ctx, sources, slot);
     }
 
-    /// Those that an entry has just made go at once, if nothing waits before them.
+    /// Dispatches newly applied events immediately, unless there is a backlog.
     pub(crate) fn feed_new(
         &mut self,
         ctx: &mut Context,
@@ -184,7 +185,7 @@ impl Webhook {
         }
     }
 
-    /// Reads on, if there is room and something to read.
+    /// Reads more events from storage if there is a backlog and the window has room.
     fn feed(&mut self, ctx: &mut Context, sources: &mut Sources<'_>, slot: SlotId) {
         let (Some(feed), Some(state)) = (self.0.get_mut(&slot), sources.slots.get(slot)) else {
             return;
@@ -196,7 +197,7 @@ impl Webhook {
         if !lags || !tells_anything(ctx) || feed.is_reading || is_full || !feed.has_room() {
             return;
         }
-        // Not for each that is taken: half a window at a time.
+        // Refill half a window at a time, rather than after each acknowledgement.
         if feed.open_count > WINDOW_COUNT_MAX / 2 {
             return;
         }
@@ -206,7 +207,7 @@ impl Webhook {
         sources.store.read(ctx, slot, read, Purpose::Notices(slot, feed.incarnation));
     }
 
-    /// Events have been read.
+    /// Dispatches events that were read from storage.
     pub(crate) fn on_notices(
         &mut self,
         ctx: &mut Context,
@@ -219,7 +220,7 @@ impl Webhook {
         };
         feed.is_reading = false;
         let Rows::Notices(stored) = rows else {
-            // Looked after once more in a while.
+            // Housekeeping retries the read.
             return ctx.warn(format!("{slot}: webhook events cannot be read"));
         };
         let mut is_any_next = false;
@@ -233,7 +234,7 @@ impl Webhook {
             is_any_next = true;
             self.begin_to_tell(ctx, sources, slot, stored);
         }
-        // Others may have come meanwhile.
+        // More events may have been added during the read.
         if is_any_next {
             self.feed(ctx, sources, slot);
         }
@@ -243,7 +244,7 @@ impl Webhook {
         self.0.get_mut(&slot).filter(|feed| feed.incarnation == incarnation)
     }
 
-    /// The next event enters the window.
+    /// Adds the next event to the window and dispatches it.
     fn begin_to_tell(
         &mut self,
         ctx: &mut Context,
@@ -254,7 +255,7 @@ impl Webhook {
         let StoredNotice { number, total, notice, message, .. } = stored;
         let tells = match &notice {
             Some(Notice::Stored { tells, .. }) if message.is_some() => *tells & tell::ALL,
-            // The history is gone, or the row does not decode: nothing can be told.
+            // The message is missing or the row is undecodable, so there is nothing to send.
             Some(Notice::Stored { .. }) | None => 0,
             Some(Notice::Status { .. }) => 1,
         };
@@ -294,7 +295,7 @@ impl Webhook {
         }
     }
 
-    /// The receiver has taken something.
+    /// Handles the receiver's acknowledgement of a notification.
     pub(crate) fn on_dispatched(
         &mut self,
         ctx: &mut Context,
@@ -322,9 +323,10 @@ impl Webhook {
         }
     }
 
-    // ---- now and then ----
+    // ---- housekeeping ----
 
-    /// Reads on where something failed, lets rows go, gives up what is too old or too much.
+    /// Retries failed reads and lookups, deletes acknowledged rows, and drops expired or excess
+    /// events.
     pub(crate) fn look_after(&mut self, ctx: &mut Context, sources: &mut Sources<'_>) {
         let busy = self.0.keys().filter(|slot| self.is_slot_busy(sources.slots, **slot));
         for slot in busy.copied().collect::<Vec<SlotId>>() {
@@ -339,7 +341,7 @@ impl Webhook {
         }
     }
 
-    /// Questions that nobody could answer.
+    /// Takes the lookups that have failed.
     fn take_failed(&mut self, slot: SlotId) -> Vec<(u64, Lookup)> {
         let Some(feed) = self.0.get_mut(&slot) else {
             return Vec::new();
@@ -351,7 +353,7 @@ impl Webhook {
         failed.into_iter().filter_map(take).collect()
     }
 
-    /// Looks at the oldest events, if there are too many or it is time.
+    /// Reads the oldest events for expiry, if the queue is over its limit or a check is due.
     fn check_age(&mut self, ctx: &mut Context, sources: &mut Sources<'_>, slot: SlotId) {
         let now = ctx.now.mono_ms;
         let (Some(feed), Some(state)) = (self.0.get_mut(&slot), sources.slots.get(slot)) else {
@@ -380,7 +382,7 @@ impl Webhook {
         }
     }
 
-    /// The oldest events, to see which are too old or too many.
+    /// Drops those of the oldest events that exceed the age or size limit.
     pub(crate) fn on_old_notices(
         &mut self,
         ctx: &mut Context,
@@ -400,7 +402,7 @@ impl Webhook {
         let head = state.notices();
         let is_given_up = |stored: &&StoredNotice| {
             let left = head.total.saturating_sub(stored.total);
-            // A little more than it must be, so that it is not asked for each that comes.
+            // Drop slightly more than needed, so that each new event does not trigger another read.
             !tells || stored.time_ms < oldest_ms || left > size_max - size_max / 16
         };
         let is_over = head.size() > size_max;
@@ -428,7 +430,7 @@ impl Webhook {
         };
         ctx.warn(format!("{slot}: {lost} webhook events are given up: {why}"));
         let command = Command::NoticesDone { up_to, total };
-        // Refused, it is done at the next look.
+        // If the command is rejected, the next check retries.
         slots.offer(ctx, slot, [(command, Waiter::Nobody)]);
     }
 }

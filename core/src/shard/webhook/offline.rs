@@ -1,6 +1,6 @@
-//! Whom `msg.offline` concerns (docs/http-api.md#msgoffline): recipients without a master session. The leaders of
-//! their slots are asked when an event enters the window, or when a message that is not stored is on its
-//! way; nothing of it stands in the log, and whoever leads next asks again.
+//! Finds the users for `msg.offline` (docs/http-api.md#msgoffline): recipients without a master
+//! session. Their presence owners are queried when an event enters the window or an unstored
+//! message is delivered. The result is not replicated, so a new leader queries again.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// What an event takes of the window while the number of its recipients is unknown.
+/// The window bytes charged to an event while its recipient count is unknown.
 const UNKNOWN_SIZE: usize = WINDOW_SIZE_MAX / 16;
 
 /// Events that need the member list of a channel. One request is in flight at a time, because the list may be large.
@@ -41,7 +41,7 @@ pub(super) struct Listing {
 pub(super) struct Lookup {
     pub(super) message: SharedMessage,
     pub(super) recipients: Option<Vec<Name>>,
-    /// Responses to come.
+    /// The number of outstanding responses.
     pub(super) left: usize,
     absent: Vec<Name>,
     pub(super) has_failed: bool,
@@ -65,7 +65,7 @@ impl Listing {
 }
 
 impl Webhook {
-    /// A message that is not stored is on its way. It has no row: it is told once, or not.
+    /// Raises the offline event for an unstored message. It has no row, so it is sent at most once.
     pub(crate) fn tell_unstored(
         &mut self,
         ctx: &mut Context,
@@ -87,7 +87,7 @@ impl Webhook {
         self.ask_for_absent(ctx, sources, (slot, number), (message, recipients));
     }
 
-    /// Asks who of the recipients has no master session.
+    /// Starts looking up the recipients that have no master session.
     pub(super) fn ask_for_absent(
         &mut self,
         ctx: &mut Context,
@@ -204,7 +204,7 @@ impl Webhook {
         }
     }
 
-    /// A response to a request of [`Self::ask_for_absent`].
+    /// Handles a response to a request from [`Self::find_offline`].
     pub(crate) fn on_response(
         &mut self,
         ctx: &mut Context,
@@ -228,7 +228,8 @@ impl Webhook {
         }
     }
 
-    /// One response: the uids without a master session; `None`: nobody could tell.
+    /// Handles one partial result: the uids without a master session, or `None` if the request
+    /// failed.
     fn on_absent(
         &mut self,
         ctx: &mut Context,
@@ -270,7 +271,7 @@ impl Webhook {
     }
 }
 
-/// Who of the uids of a slot has no master session, if this shard leads it.
+/// The uids without a master session; `None` unless this shard has their complete presence.
 fn absent_of(ctx: &Context, presence: &Presence, uids: &[Name]) -> Option<Vec<Name>> {
     let mut absent = Vec::new();
     for uid in uids {
@@ -282,7 +283,7 @@ fn absent_of(ctx: &Context, presence: &Presence, uids: &[Name]) -> Option<Vec<Na
     Some(absent)
 }
 
-/// Another slot's leader asks who of these is absent.
+/// Serves another leader's request for the offline users among `uids`.
 pub(crate) fn on_absent_request(
     ctx: &mut Context,
     presence: &Presence,
@@ -296,7 +297,7 @@ pub(crate) fn on_absent_request(
     ctx.respond(caller, response);
 }
 
-/// Another slot's leader asks for the recipients of a channel.
+/// Serves another leader's request for a channel's recipients.
 pub(crate) fn on_recipients_request(
     ctx: &mut Context,
     store: &mut Store,
@@ -312,8 +313,8 @@ pub(crate) fn on_recipients_request(
     }
 }
 
-/// What a master device has not acknowledged counts as sent to somebody who is offline; when its connection is
-/// lost, unless the user is there with another one.
+/// Raises offline events for messages that a master device has not acknowledged. If its connection
+/// has closed, first checks that the user has no other master session.
 pub(crate) fn on_unacked(
     ctx: &mut Context,
     uid: &Name,
@@ -338,7 +339,8 @@ pub(crate) fn on_unacked(
     ctx.ask(request, to, Requester::Unacked { uid: uid.clone(), messages });
 }
 
-/// Whether the user is absent. If nobody can say, it is told: once too often is better than never.
+/// Raises the offline events unless the user is known to be online. A spurious event is better than
+/// a missing one.
 pub(crate) fn tell_unacked(
     ctx: &mut Context,
     uid: &Name,
@@ -355,7 +357,7 @@ fn tell_offline(ctx: &mut Context, uid: &Name, messages: Vec<SharedMessage>) {
     for message in messages {
         let slot = message.channel.slot(ctx.settings.slot_count);
         let what = WebhookEvent::Offline { message, uids: vec![uid.clone()] };
-        // It has no row: whether it was taken changes nothing.
+        // The event has no row, so its acknowledgement is ignored.
         dispatch(ctx, Dispatch { slot, incarnation: 0, number: WITHOUT_ROW, what });
     }
 }

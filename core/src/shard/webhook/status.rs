@@ -1,8 +1,10 @@
-//! `user.onlinestatus` (docs/http-api.md#useronlinestatus): who comes, who goes, and who has not come back.
+//! `user.onlinestatus` (docs/http-api.md#useronlinestatus): events for devices that connect,
+//! disconnect or fail to reconnect.
 //!
-//! Of sessions that end with their node nobody tells. So a slot remembers, among its cluster keys, who was
-//! told to be online; whoever leads it next gives people some time to come back, and tells who has not. Those who were
-//! there before all nodes knew of this are remembered when they do.
+//! Sessions that die with their node raise no event. Each Raft group therefore records, in its
+//! cluster keys, the devices reported as online. A new leader allows a grace period, then reports
+//! those that have not reconnected. Devices that were online before all nodes supported this are
+//! recorded after the upgrade.
 
 use bytes::Bytes;
 
@@ -17,12 +19,12 @@ use crate::{
     },
 };
 
-/// How long clients have to come back when a slot has a new leader.
+/// The grace period for clients to reconnect after a leader change.
 const RETURN_MS: u64 = 30_000;
-/// Devices that one look goes through.
+/// The maximum number of devices scanned per housekeeping pass.
 const DEVICES_PER_LOOK_MAX: usize = 1_024;
 
-/// A session began or ended: has the slot remember it until the receiver has heard of it.
+/// Proposes the status event for a session that started or ended.
 pub(crate) fn on_status(ctx: &mut Context, slots: &mut Slots, change: StatusChange) {
     if !offer_status(ctx, slots, change) {
         ctx.vars.notices_dropped += 1;
@@ -39,21 +41,21 @@ fn offer_status(ctx: &mut Context, slots: &mut Slots, change: StatusChange) -> b
     slots.offer(ctx, slot, [(command, Waiter::Nobody)])
 }
 
-/// When, and from which key on, a new leader looks for those who were online.
+/// The time and starting key of a new scan for devices that have not reconnected.
 pub(super) fn time_to_return(ctx: &Context) -> (u64, String) {
     (ctx.now.mono_ms + RETURN_MS, DEVICE_PREFIX.to_owned())
 }
 
 impl Webhook {
-    /// From now on slots remember who is online.
+    /// Starts recording online devices, once the entry format supports it.
     pub(crate) fn begin_to_remember(&mut self, ctx: &Context) {
         for feed in self.0.values_mut() {
             (feed.may_not_remember, feed.is_told) = (ctx.settings.tells_status, true);
         }
     }
 
-    /// Has the slot remember who is online: whoever was told so by the rules of before, and whom the last leader let in
-    /// without a word to anybody.
+    /// Records online devices that the Raft group lacks: those reported before format 3, and those
+    /// that the previous leader admitted but never reported.
     pub(super) fn remember_present(
         &mut self,
         ctx: &mut Context,
@@ -70,7 +72,7 @@ impl Webhook {
             return;
         }
         let is_told = feed.is_told;
-        // Whom this leader let in, it tells of anyway.
+        // Logins handled by this leader raise their own events.
         let unknown = users.sessions().filter(|(uid, session)| {
             (is_told || session.is_announced()) && !state.remembers_online(session.device_flag, uid)
         });
@@ -86,23 +88,24 @@ impl Webhook {
             .collect();
         feed.may_not_remember = !commands.is_empty();
         if feed.may_not_remember {
-            // Refused, it is done at the next look.
+            // If the commands are rejected, the next scan retries.
             sources.slots.offer(ctx, slot, commands);
         }
     }
 
-    /// A shard has told anew which sessions it has: word of those that ended may have been lost with a link.
+    /// Schedules a scan after a shard re-announces its sessions, because disconnect notifications
+    /// may have been lost with a link.
     pub(crate) fn look_again(&mut self, ctx: &Context, slot: SlotId) {
         let Some(feed) = self.0.get_mut(&slot).filter(|_| ctx.settings.tells_status) else {
             return;
         };
-        // A look that has not begun sees them too.
+        // A scan that has not started yet already covers them.
         if feed.away.as_ref().is_none_or(|(_, from)| from != DEVICE_PREFIX) {
             feed.away = Some(time_to_return(ctx));
         }
     }
 
-    /// Tells of devices that were online when another led, or before the node started, and have not come back.
+    /// Reports devices that were online before a leader change or restart and have not reconnected.
     pub(super) fn tell_who_stayed_away(
         &mut self,
         ctx: &mut Context,
@@ -130,14 +133,15 @@ impl Webhook {
                 next = Some(key);
                 break;
             }
-            // The key behind it.
+            // Resume just after this key.
             next = (!is_last).then(|| key + "\0");
         }
         feed.away = next.map(|key| (now_ms, key));
     }
 }
 
-/// Whether a device is here, or has been told not to be.
+/// Reports a device as offline unless it has a session. Returns `false` if the check must be
+/// retried.
 fn look_for(
     ctx: &mut Context,
     sources: &mut Sources<'_>,

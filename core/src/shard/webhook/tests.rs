@@ -5,7 +5,7 @@ use crate::{row::SlotRows, settings::Settings, shard::testing::context};
 
 const SLOT: SlotId = SlotId(3);
 
-/// The events of a slot, and what they are made of.
+/// One Raft group's webhook queue and its dependencies.
 struct World {
     ctx: Context,
     webhook: Webhook,
@@ -30,7 +30,7 @@ impl World {
         act(webhook, ctx, &mut Sources { store, slots, presence });
     }
 
-    /// Entries have made these events.
+    /// Adds events as if entries had created them.
     fn add(&mut self, numbers: std::ops::RangeInclusive<u64>) {
         let event = |number| StoredNotice {
             number,
@@ -43,7 +43,7 @@ impl World {
         self.with(|webhook, ctx, sources| webhook.feed_new(ctx, sources, SLOT, events));
     }
 
-    /// What has gone to the receiver since: the time of leading, and the number.
+    /// The incarnation and number of each event dispatched since the last call.
     fn dispatched(&mut self) -> Vec<(u64, u64)> {
         let gone = self.ctx.out.effects.drain(..).filter_map(|effect| match effect {
             Effect::Dispatch(Dispatch { incarnation, number, .. }) => Some((incarnation, number)),
@@ -52,7 +52,7 @@ impl World {
         gone.collect()
     }
 
-    /// The receiver has taken one. Gives up to which number all rows may go.
+    /// Acknowledges one event. Returns the number up to which rows can be deleted.
     fn take(&mut self, (incarnation, number): (u64, u64)) -> Option<u64> {
         let taken = (SLOT, incarnation, number);
         self.with(|webhook, ctx, sources| webhook.on_dispatched(ctx, sources, taken));

@@ -1,4 +1,4 @@
-//! Which messages the receiver has yet to hear of, for who looks for one.
+//! Lists the messages whose webhook events are still pending, for diagnostics.
 
 use super::{Feed, Webhook};
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
 };
 
 impl Webhook {
-    /// Those of these events.
+    /// The messages among these events that the receiver has not acknowledged.
     pub(crate) fn untold(&self, slot_count: u16, stored: Vec<StoredNotice>) -> Reply {
         let next = stored.last().map(|last| last.number + 1);
         let waits = |slot: SlotId, number| self.0.get(&slot).is_none_or(|feed| feed.waits(number));
@@ -21,7 +21,7 @@ impl Webhook {
 }
 
 impl Feed {
-    /// Whether the receiver has yet to take an event. The row of one that it has taken goes a little later.
+    /// Whether an event is unacknowledged. An acknowledged event's row is deleted slightly later.
     fn waits(&self, number: u64) -> bool {
         let first = self.window.front().map_or(self.next, |front| front.number);
         let place = self.window.binary_search_by_key(&number, |under_way| under_way.number);

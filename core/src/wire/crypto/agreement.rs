@@ -9,14 +9,13 @@ use x25519_dalek::StaticSecret;
 
 use super::{Cipher, SALT_SIZE, key_text};
 
-/// Standard alphabet with padding. Stray bits behind the last byte are ignored, as v2 does.
+/// The standard padded alphabet. Like v2, ignores trailing bits.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
 );
 
-/// Why a peer's public key cannot be used. Refused with
-/// [`ClientKeyIsEmpty`](crate::code::Code::ClientKeyIsEmpty).
+/// An invalid public key, reported as [`ClientKeyIsEmpty`](crate::code::Code::ClientKeyIsEmpty).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// Not standard padded base64.
@@ -25,7 +24,7 @@ pub enum KeyError {
     /// Fewer than 32 bytes, or none.
     #[error("public key is shorter than 32 bytes")]
     Short,
-    /// All zero, or a point that gives everybody the same secret.
+    /// All zero, or a low-order point that yields a predictable secret.
     #[error("public key is of low order")]
     Weak,
     /// A salt shorter than 16 bytes (seen by clients only).
@@ -35,7 +34,7 @@ pub enum KeyError {
 
 /// An X25519 secret.
 enum Secret {
-    /// By assembly that wants a processor of the last ten years, in less than half of the time.
+    /// An assembly implementation, over twice as fast, that needs a CPU from the last ten years.
     #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
     Fast(x25519::StaticPrivateKey),
     Portable(StaticSecret),
@@ -68,7 +67,7 @@ impl Secret {
         }
     }
 
-    /// What both sides know now; `None` for a peer with whom everybody has the same secret.
+    /// The shared secret, or `None` if the peer's key has low order.
     fn agree(&self, peer: [u8; 32]) -> Option<[u8; 32]> {
         match self {
             #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
@@ -84,7 +83,7 @@ impl Secret {
     }
 }
 
-/// A secret with its public half in the form the wire carries.
+/// A private key and its base64 public key.
 struct KeyPair {
     secret: Secret,
     public_base64: [u8; 44],
@@ -108,7 +107,7 @@ impl KeyPair {
         let mut decoded = [0; 96];
         let size = match BASE64.decode_slice(peer_base64, &mut decoded) {
             Ok(size) => size,
-            // Longer keys count by their first 32 bytes; those are in the first 44 characters.
+            // Longer keys are truncated to 32 bytes, which are in the first 44 characters.
             Err(base64::DecodeSliceError::OutputSliceTooSmall) => peer_base64
                 .get(..44)
                 .and_then(|head| BASE64.decode_slice(head, &mut decoded).ok())
@@ -127,49 +126,49 @@ impl KeyPair {
     }
 }
 
-/// The server's half of agreements. It may serve many connections: each has a key of its own.
+/// The server's key pair. Connections may share it, because each derives its own cipher.
 pub struct ServerKey(KeyPair);
 
 impl ServerKey {
-    /// Makes the key pair from 32 random bytes, which the caller draws.
+    /// Derives the key pair from 32 random bytes.
     #[must_use]
     pub fn from_seed(seed: [u8; 32]) -> Self {
         Self(KeyPair::from_seed(seed))
     }
 
-    /// What CONNACK carries as server key.
+    /// The server key for CONNACK.
     #[must_use]
     pub fn public_base64(&self) -> &str {
         self.0.public_base64()
     }
 
-    /// Agrees with the key of a CONNECT. `salt` is 16 characters of `[0-9a-zA-Z]`; the same go
-    /// out in CONNACK.
+    /// Derives the cipher from CONNECT's client key. `salt` is the 16 characters of `[0-9a-zA-Z]`
+    /// sent in CONNACK.
     ///
     /// # Errors
-    /// See [`KeyError`]; refuse the connection.
+    /// See [`KeyError`]; reject the connection.
     pub fn agree(&self, client_key_base64: &str, salt: [u8; 16]) -> Result<Cipher, KeyError> {
         self.0.agree(client_key_base64, salt)
     }
 }
 
-/// The client's half of an agreement, for the load generator and for tests.
+/// The client's key pair, for the load generator and tests.
 pub struct ClientKey(KeyPair);
 
 impl ClientKey {
-    /// Makes the key pair from 32 random bytes, which the caller draws.
+    /// Derives the key pair from 32 random bytes.
     #[must_use]
     pub fn from_seed(seed: [u8; 32]) -> Self {
         Self(KeyPair::from_seed(seed))
     }
 
-    /// What CONNECT carries as client key.
+    /// The client key for CONNECT.
     #[must_use]
     pub fn public_base64(&self) -> &str {
         self.0.public_base64()
     }
 
-    /// Agrees with what CONNACK brought; a longer salt is cut to 16 bytes.
+    /// Derives the cipher from CONNACK's key and salt. The salt is truncated to 16 bytes.
     ///
     /// # Errors
     /// See [`KeyError`].
@@ -187,7 +186,8 @@ mod tests {
 
     use super::*;
 
-    /// Points of order 1, 2, 4 and 8, with which every secret gives the same (<https://cr.yp.to/ecdh.html#validate>).
+    /// Points of order 1, 2, 4 and 8, which yield the same secret for every key
+    /// (<https://cr.yp.to/ecdh.html#validate>).
     fn weak_points() -> [[u8; 32]; 6] {
         [
             "0000000000000000000000000000000000000000000000000000000000000000",

@@ -1,5 +1,5 @@
-//! Packets of a turn that are sealed and signed together: they are written first, ciphertexts and message
-//! keys follow for sixteen of them at once.
+//! Batched encryption and signing of a turn's packets. They are written with placeholders, and the
+//! ciphertexts and message keys are filled in sixteen at a time.
 
 use core::{cmp::Reverse, ops::Range};
 
@@ -8,29 +8,29 @@ use super::lanes::{LANES, Lanes};
 use super::{Cipher, MESSAGE_KEY_SIZE, sealed_size, with_signed};
 use crate::wire::frame::RecvHead;
 
-/// Fewer of one length are served as fast one by one.
+/// With fewer packets of equal length, the scalar path is as fast.
 #[cfg(target_arch = "x86_64")]
 const LANES_MIN: usize = 4;
-/// What is longer is served by itself: sixteen of it would not stay in the processor's cache.
+/// Larger packets use the scalar path, because sixteen would not fit in the CPU cache.
 #[cfg(target_arch = "x86_64")]
 const SIGNED_SIZE_MAX: usize = 6 << 10;
-/// So many packets, or so many bytes of them, are enough for one go.
+/// A batch is full at this many packets or bytes.
 const COUNT_MAX: usize = 64;
 const TEXT_SIZE_MAX: usize = 64 << 10;
 
-/// A written packet that lacks its message key, and the ciphertext of its payload if it has one.
+/// A written packet that still needs its message key and payload encryption.
 #[derive(Clone, Debug)]
 pub struct Blank {
-    /// Whose it is.
+    /// The connection's cipher.
     pub cipher: Cipher,
-    /// Where the key goes.
+    /// The offset of the message key.
     pub key_at: usize,
-    /// Where the payload stands, which its wire form overwrites. There is room for it.
+    /// The plaintext, which is encrypted in place. Space for the wire form is reserved.
     pub payload: Option<Range<usize>>,
 }
 
 impl Blank {
-    /// The packet ended here, and now ends there.
+    /// Adjusts the offsets after the packet's end moved from `from` to `to`.
     pub(crate) fn move_to(&mut self, from: usize, to: usize) {
         let moved = |place: usize| to - (from - place);
         self.key_at = moved(self.key_at);
@@ -38,18 +38,18 @@ impl Blank {
     }
 }
 
-/// What one message key needs.
+/// The inputs for one message key.
 #[derive(Clone, Copy)]
 pub(super) struct Job<'a> {
     pub(super) cipher: Cipher,
-    /// What the key covers before the payload.
+    /// The signed fields that precede the payload.
     pub(super) head: &'a [u8],
-    /// What is sealed, if anything. The key covers its wire form.
+    /// The plaintext, if any. The key covers its wire form.
     pub(super) payload: Option<&'a [u8]>,
 }
 
 impl Job<'_> {
-    /// Characters that the payload becomes.
+    /// The size of the payload's wire form.
     pub(super) fn sealed_size(&self) -> usize {
         self.payload.map_or(0, |payload| sealed_size(payload.len()))
     }
@@ -58,11 +58,11 @@ impl Job<'_> {
 #[derive(Debug)]
 struct Waiting {
     blank: Blank,
-    /// What the key covers before the payload, in `Batch::text`.
+    /// The signed fields that precede the payload, in `SealBatch::text`.
     head: Range<usize>,
 }
 
-/// What waits to be sealed and signed, and the memory for it.
+/// Packets awaiting encryption and signing, with reusable buffers.
 #[derive(Debug)]
 pub struct Batch {
     #[cfg(target_arch = "x86_64")]
@@ -83,12 +83,12 @@ impl Default for Batch {
 }
 
 impl Batch {
-    /// Remembers a RECV that was written.
+    /// Queues a written RECV.
     pub fn push(&mut self, blank: Blank, head: &RecvHead<'_>) {
         with_signed(head, |parts| self.push_signed(blank, &parts));
     }
 
-    /// Remembers a copy of the packet that was pushed last, for another receiver. It stands `shift` bytes further.
+    /// Queues a copy of the last packet for another recipient, located `shift` bytes later.
     pub fn push_copy(&mut self, cipher: Cipher, shift: usize) {
         debug_assert!(!self.waiting.is_empty(), "the packet was sealed before it was copied");
         let Some(Waiting { blank, head }) = self.waiting.last() else { return };
@@ -97,22 +97,22 @@ impl Batch {
         self.waiting.push(Waiting { blank, head: head.clone() });
     }
 
-    /// Remembers a packet whose key covers these parts before its payload.
+    /// Queues a packet whose key covers `parts` followed by the payload.
     pub(super) fn push_signed(&mut self, blank: Blank, parts: &[&[u8]]) {
         let start = self.text.len();
         parts.iter().for_each(|part| self.text.extend_from_slice(part));
         self.waiting.push(Waiting { blank, head: start..self.text.len() });
     }
 
-    /// Whether more would not make it faster.
+    /// Whether a larger batch would be no more efficient.
     #[must_use]
     pub const fn is_full(&self) -> bool {
         self.waiting.len() >= COUNT_MAX || self.text.len() >= TEXT_SIZE_MAX
     }
 
-    /// Completes the packets in `out` that were pushed.
+    /// Encrypts and signs the queued packets in `out`.
     pub fn seal(&mut self, out: &mut [u8]) {
-        // The longest of a group decides how long it takes.
+        // The longest packet determines a group's cost.
         self.waiting.sort_unstable_by_key(|waiting| Reverse(waiting.signed_size()));
         let mut rest = self.waiting.as_slice();
         while let Some((first, others)) = rest.split_first() {
@@ -147,7 +147,7 @@ impl Waiting {
         Job { cipher: *cipher, head: text.get(self.head.clone()).unwrap_or_default(), payload }
     }
 
-    /// Completes it by itself.
+    /// The scalar path.
     fn seal(&self, text: &[u8], out: &mut [u8]) {
         let job = self.job(text, out);
         let sealer = job.cipher.prepare();
@@ -169,7 +169,7 @@ impl Waiting {
     }
 }
 
-/// Whether these, the longest first, are served faster in step than one by one.
+/// Whether SIMD is faster for this group, which is sorted longest first.
 #[cfg(target_arch = "x86_64")]
 fn pays(group: &[Waiting]) -> bool {
     let longest = group.first().map_or(0, Waiting::signed_size);
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
     use crate::wire::frame::{Flags, VERSION_LATEST, encode_blank_recv, encode_recv};
 
-    /// Writes the same packets one by one and together.
+    /// Compares scalar and batched output.
     fn check(recvs: &[(RecvHead<'_>, Cipher, Vec<u8>)], version: u8) {
         let (mut each, mut together) = (Vec::new(), Vec::new());
         let mut batch = Batch::default();
@@ -216,7 +216,7 @@ mod tests {
         any::<([u8; 16], [u8; 16])>().prop_map(|(key, iv)| Cipher::from_parts(key, iv))
     }
 
-    /// Most are as long as messages are, some are empty or too long for a group.
+    /// Mostly typical message sizes; some are empty or too long for SIMD.
     fn any_payload() -> impl Strategy<Value = Vec<u8>> {
         let size = prop_oneof![8 => 0..300_usize, 1 => 300..6_000_usize];
         size.prop_flat_map(|size| prop::collection::vec(any::<u8>(), size))

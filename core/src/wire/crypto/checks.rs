@@ -1,4 +1,4 @@
-//! SENDs of a turn, whose message keys are checked together.
+//! Batched verification of the message keys of a turn's SENDs.
 
 use super::{
     Cipher, MESSAGE_KEY_SIZE,
@@ -7,7 +7,7 @@ use super::{
 };
 use crate::wire::frame::Send;
 
-/// Keys that came, beside those that should have come.
+/// Received message keys and their expected values.
 #[derive(Debug, Default)]
 pub struct Checks {
     batch: Batch,
@@ -16,22 +16,22 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// Remembers a SEND that came with this cipher.
+    /// Queues a SEND with its connection's cipher.
     pub fn push(&mut self, cipher: &Cipher, send: &Send<'_>) {
         let blank = Blank { cipher: *cipher, key_at: self.right.len(), payload: None };
         self.right.resize(self.right.len() + MESSAGE_KEY_SIZE, 0);
-        // What has no such size equals no key.
+        // A key of the wrong length becomes zeros, which never match.
         self.came.push(send.msg_key.as_bytes().try_into().unwrap_or_default());
         with_signed_send(send, |parts| self.batch.push_signed(blank, &parts));
     }
 
-    /// Whether more would not make it faster.
+    /// Whether a larger batch would be no more efficient.
     #[must_use]
     pub const fn is_full(&self) -> bool {
         self.batch.is_full()
     }
 
-    /// Whether each SEND carried the key that its connection would give it, in their order. Forgets them.
+    /// Returns whether each SEND's key is valid, in order, and clears the batch.
     pub fn verdicts(&mut self) -> Vec<bool> {
         self.batch.seal(&mut self.right);
         let right = self.right.as_chunks().0;
@@ -48,7 +48,7 @@ mod tests {
 
     use super::*;
 
-    /// What becomes of a SEND on its way.
+    /// How a SEND is corrupted in transit.
     #[derive(Clone, Copy, Debug)]
     enum Fate {
         Whole,

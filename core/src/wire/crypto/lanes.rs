@@ -1,8 +1,8 @@
-//! Sixteen packets sealed and signed in step, with AVX2 and AES-NI.
+//! Encrypts and signs sixteen packets in parallel with AVX2 and AES-NI.
 //!
-//! A chain of CBC waits for its last block, and MD5 for its last step, so one packet alone leaves most of
-//! a processor idle; sixteen side by side fill it. The longest decides how long all of them take. The bytes
-//! are those of [`Sealer`](super::Sealer).
+//! CBC and MD5 are serial dependency chains, so one packet leaves most execution units idle, while
+//! sixteen saturate them. The longest packet determines the cost. The output is identical to
+//! [`Sealer`](super::Sealer)'s.
 #![expect(
     clippy::indexing_slicing,
     reason = "arrays of constant sizes, and rows that are sized first"
@@ -23,31 +23,31 @@ use core::ops::Range;
 
 use super::{BLOCK, MESSAGE_KEY_SIZE, PIECE, batch::Job, key_text};
 
-/// Packets that are served in step.
+/// Packets processed in parallel.
 pub(super) const LANES: usize = 16;
-/// Base64 characters of a piece: one block of MD5.
+/// Base64 characters per chunk: one MD5 block.
 const TEXT: usize = 64;
-/// Words of a vector.
+/// 32-bit words per vector.
 const WIDTH: usize = 8;
 
-/// A piece, or its text, of each lane.
+/// One chunk, or its base64 form, per lane.
 type Texts = [[u8; TEXT]; LANES];
-/// A word of each lane, for MD5.
+/// One MD5 word per lane.
 type Word = [__m256i; LANES / WIDTH];
 
-/// The proof that the processor can do it, and the memory of the lanes between calls.
+/// Reusable lane buffers. A value exists only if the CPU has the required features.
 #[derive(Debug)]
 pub(super) struct Lanes {
     /// Payloads.
     plain: Rows,
-    /// What message keys cover: head, then the wire form of the payload.
+    /// The signed data: header fields, then the payload's wire form.
     signed: Rows,
-    /// Where in its row the wire form of a payload stands.
+    /// The range of each payload's wire form within its row.
     sealed: [Range<usize>; LANES],
 }
 
 impl Lanes {
-    /// `None` where the processor lacks what it takes.
+    /// Returns `None` if the CPU lacks AES-NI or AVX2.
     pub(super) fn detect() -> Option<Self> {
         let has_all = is_x86_feature_detected!("aes") && is_x86_feature_detected!("avx2");
         has_all.then(|| Self {
@@ -57,16 +57,16 @@ impl Lanes {
         })
     }
 
-    /// Does at most sixteen jobs; returns their message keys.
+    /// Runs up to sixteen jobs and returns their message keys.
     pub(super) fn seal(&mut self, jobs: &[Job<'_>]) -> [[u8; MESSAGE_KEY_SIZE]; LANES] {
-        // SAFETY: whoever has `Lanes` had both features detected.
+        // SAFETY: `Lanes` is constructed only after both features were detected.
         #[expect(unsafe_code, reason = "the features are known at run time only")]
         unsafe {
             self.seal_all(jobs)
         }
     }
 
-    /// The wire form of the payload of the job that this lane did last.
+    /// The encrypted payload of this lane's last job.
     pub(super) fn sealed(&self, lane: usize) -> &[u8] {
         &self.signed.bytes[lane * self.signed.stride..][self.sealed[lane].clone()]
     }
@@ -100,17 +100,17 @@ impl Lanes {
     }
 }
 
-/// Bytes of each lane, which a chain encrypts.
+/// The input buffer, with one row per lane.
 #[derive(Debug, Default)]
 struct Rows {
     bytes: Vec<u8>,
-    /// How far one row is from the next: whole pieces, and room for a text behind them.
+    /// The distance between rows: whole chunks, plus slack for one base64 block.
     stride: usize,
     sizes: [usize; LANES],
 }
 
 impl Rows {
-    /// Forgets all, and makes room for rows of these sizes with their padding.
+    /// Clears the rows and reserves space for these sizes with padding.
     fn clear(&mut self, sizes: impl Iterator<Item = usize>) {
         self.stride = padded(sizes.max().unwrap_or_default()).next_multiple_of(PIECE) + TEXT;
         self.bytes.resize(self.bytes.len().max(self.stride * LANES), 0);
@@ -123,15 +123,15 @@ impl Rows {
         self.sizes[lane] = size + bytes.len();
     }
 
-    /// Makes a row longer by at most `N` bytes, which is at most a text. All `N` that it returns may be written: copies of a
-    /// constant size need no call.
+    /// Extends a row by `size <= N <= TEXT` bytes. All `N` returned bytes are writable, because
+    /// constant-size copies avoid a `memcpy` call.
     fn grow<const N: usize>(&mut self, lane: usize, size: usize) -> &mut [u8; N] {
         let end = lane * self.stride + self.sizes[lane];
         self.sizes[lane] += size;
         &mut self.bytes[end..].as_chunks_mut().0[0]
     }
 
-    /// Fills the last block, as PKCS #7 has it.
+    /// Applies PKCS #7 padding.
     fn pad(&mut self, lane: usize) {
         let filler = padded(self.sizes[lane]) - self.sizes[lane];
         *self.grow(lane, filler) = [u8::try_from(filler).unwrap_or_default(); BLOCK];
@@ -141,7 +141,7 @@ impl Rows {
         self.sizes.iter().copied().max().unwrap_or_default()
     }
 
-    /// How much of the piece that begins here is the lane's.
+    /// The number of the lane's bytes in the chunk that starts at `at`.
     fn left(&self, lane: usize, at: usize) -> usize {
         self.sizes[lane].saturating_sub(at).min(PIECE)
     }
@@ -151,13 +151,13 @@ const fn padded(size: usize) -> usize {
     (size / BLOCK + 1) * BLOCK
 }
 
-/// Characters of so many bytes.
+/// The base64 length of this many bytes.
 const fn text_size(bytes: usize) -> usize {
     bytes.div_ceil(3) * 4
 }
 
-/// Closes the last block of a text: a bit, zeros, and how many bits the whole text has. None, 24 or 44
-/// characters stand before it, so there is always room.
+/// Applies MD5 padding: a one bit, zeros and the total bit length. The block holds 0, 24 or 44
+/// characters, so the padding always fits.
 fn end_of_md5(block: &mut [u8; TEXT], filled: usize, size: usize) {
     debug_assert!(matches!(filled, 0 | 24 | 44));
     match filled {
@@ -188,7 +188,7 @@ impl Chains {
         }
         let mut rounds = [blank; 11];
         rounds[0] = key;
-        // The last word of a key, turned by a byte, in all four columns: AESENCLAST then only substitutes.
+        // Broadcasts the key's last word, rotated by one byte, so that AESENCLAST only substitutes.
         let turn = _mm_set1_epi32(0x0c0f_0e0d);
         let mut constant = 1;
         for round in &mut rounds[1..] {
@@ -205,13 +205,13 @@ impl Chains {
         Self { rounds, iv, chain: iv, count: jobs.len().next_multiple_of(WIDTH).min(LANES) }
     }
 
-    /// Begins anew with the IVs.
+    /// Resets the chains to their IVs.
     fn restart(&mut self) {
         self.chain = self.iv;
     }
 
-    /// Encrypts the piece of each row that begins here, as far as the longest goes. What lies behind
-    /// the end of others is encrypted, too.
+    /// Encrypts each row's chunk at `start`, up to the end of the longest row. Bytes past the end
+    /// of shorter rows are encrypted too.
     #[target_feature(enable = "aes,avx2")]
     fn encrypt(&mut self, rows: &Rows, start: usize, pieces: &mut Texts) {
         let size = PIECE.min(rows.longest() - start);
@@ -240,7 +240,7 @@ impl Chains {
         }
     }
 
-    /// The message keys of what stands in the rows.
+    /// Computes each row's message key.
     #[target_feature(enable = "aes,avx2")]
     fn sign(&mut self, rows: &Rows) -> [[u8; MESSAGE_KEY_SIZE]; LANES] {
         let longest = rows.longest();
@@ -273,7 +273,8 @@ impl Chains {
     }
 }
 
-/// Base64 of the first `size` bytes of a piece: 48, 32, 16 or none. The rest of the text means nothing.
+/// Encodes the first `size` bytes of a chunk (48, 32, 16 or 0). The remaining output is
+/// unspecified.
 #[target_feature(enable = "avx2")]
 #[inline]
 fn base64(piece: &mut [u8; TEXT], size: usize, text: &mut [u8; TEXT]) {
@@ -310,7 +311,7 @@ fn base64_wide(bytes: __m256i) -> __m256i {
         _mm256_mulhi_epu16(odd, _mm256_set1_epi32(0x0400_0040)),
         _mm256_mullo_epi16(even, _mm256_set1_epi32(0x0100_0010)),
     );
-    // What is added to a group depends on its range: capitals, small letters, ten digits, `+`, `/`.
+    // Each group's ASCII offset depends on its range: upper case, lower case, digits, `+`, `/`.
     let offsets = _mm_setr_epi8(71, -4, -4, -4, -4, -4, -4, -4, -4, -4, -4, -19, -16, 65, 0, 0);
     let range = _mm256_subs_epu8(groups, _mm256_set1_epi8(51));
     let capitals = _mm256_cmpgt_epi8(_mm256_set1_epi8(26), groups);
@@ -318,12 +319,12 @@ fn base64_wide(bytes: __m256i) -> __m256i {
     _mm256_add_epi8(groups, _mm256_shuffle_epi8(_mm256_broadcastsi128_si256(offsets), range))
 }
 
-/// MD5 of sixteen texts.
+/// Sixteen parallel MD5 states.
 struct Digests {
     state: [Word; 4],
 }
 
-/// `floor(2^32 * abs(sin(n)))` for `n` from 1 to 64, as RFC 1321 has them.
+/// `floor(2^32 * abs(sin(n)))` for `n` from 1 to 64 (RFC 1321).
 const SINES: [u32; 64] = [
     0xd76a_a478,
     0xe8c7_b756,
@@ -391,8 +392,7 @@ const SINES: [u32; 64] = [
     0xeb86_d391,
 ];
 
-/// Four steps of a round, repeated four times: the function that mixes, how far each step turns, and
-/// which word it takes.
+/// One MD5 round of four times four steps, given its mixing function, word order and rotations.
 macro_rules! round {
     ($mix:ident, $number:literal, $words:ident, ($a:ident $b:ident $c:ident $d:ident),
      $first:literal + $next:literal, $s0:literal $s1:literal $s2:literal $s3:literal) => {
@@ -484,7 +484,7 @@ fn choose(b: Word, c: Word, d: Word) -> Word {
     mixed
 }
 
-/// The same with `d` as judge.
+/// Like `choose`, with `d` as the selector.
 #[target_feature(enable = "avx2")]
 #[inline]
 fn choose_back(b: Word, c: Word, d: Word) -> Word {
@@ -513,7 +513,7 @@ fn spread(b: Word, c: Word, d: Word) -> Word {
     mixed
 }
 
-/// The sixteen words of a block, each of all lanes.
+/// Transposes the lanes' blocks into sixteen word vectors.
 #[target_feature(enable = "avx2")]
 #[inline]
 fn words_of(texts: &Texts) -> [Word; 16] {
@@ -566,27 +566,27 @@ mod memory {
 
     #[inline]
     pub(super) fn load(bytes: &[u8; 16]) -> __m128i {
-        // SAFETY: sixteen bytes may be read, and no alignment is asked for.
+        // SAFETY: the reference is valid for 16 bytes, and the load is unaligned.
         unsafe { _mm_loadu_si128(bytes.as_ptr().cast()) }
     }
 
     #[inline]
     pub(super) fn store(bytes: &mut [u8; 16], vector: __m128i) {
-        // SAFETY: sixteen bytes may be written, and no alignment is asked for.
+        // SAFETY: the reference is valid for 16 bytes, and the store is unaligned.
         unsafe { _mm_storeu_si128(bytes.as_mut_ptr().cast(), vector) };
     }
 
     #[target_feature(enable = "avx2")]
     #[inline]
     pub(super) fn load_wide(bytes: &[u8; 32]) -> __m256i {
-        // SAFETY: 32 bytes may be read, and no alignment is asked for.
+        // SAFETY: the reference is valid for 32 bytes, and the load is unaligned.
         unsafe { _mm256_loadu_si256(bytes.as_ptr().cast()) }
     }
 
     #[target_feature(enable = "avx2")]
     #[inline]
     pub(super) fn store_wide(bytes: &mut [u8; 32], vector: __m256i) {
-        // SAFETY: 32 bytes may be written, and no alignment is asked for.
+        // SAFETY: the reference is valid for 32 bytes, and the store is unaligned.
         unsafe { _mm256_storeu_si256(bytes.as_mut_ptr().cast(), vector) };
     }
 }

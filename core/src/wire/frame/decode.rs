@@ -5,21 +5,21 @@ use super::{
     STRING_SIZE_MAX, Send, Sendack, Stream, Sub, Suback, setting,
 };
 
-/// Why bytes are not a frame. The connection cannot go on: frame borders are lost.
+/// A malformed frame. Frame boundaries are lost, so the connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// Types 0 and 13 to 15 are reserved.
     #[error("reserved frame type {0}")]
     TypeReserved(u8),
-    /// All four length bytes ask for more.
+    /// All four length bytes have the continuation bit set.
     #[error("frame length does not end within four bytes")]
     LengthEndless,
-    /// Told as soon as the length is known, before the body has come.
+    /// Reported as soon as the length is known, before the body arrives.
     #[error("frame of {size} bytes is above the limit of {FRAME_SIZE_MAX}")]
     Oversized {
         /// Remaining length, in bytes.
         size: usize,
-        /// The client's number of a SEND, if it came with the length.
+        /// The SEND's client seq, if it arrived with the length.
         client_seq: Option<u32>,
     },
     /// A field runs past the end of its frame.
@@ -81,25 +81,25 @@ fn header(buf: &[u8]) -> Result<Option<Header>, FrameError> {
     if rest.len() >= 4 { Err(FrameError::LengthEndless) } else { Ok(None) }
 }
 
-/// The number of a SEND of which the first bytes are here; a setting stands before it. Clients count from 1.
+/// Reads the client seq, which follows the setting byte, from a partial SEND. Clients count from 1.
 fn client_seq_of(body: &[u8]) -> Option<u32> {
     Reader(body.get(1..)?).u32().ok().filter(|seq| *seq > 0)
 }
 
-/// Size in bytes of the first frame of `buf`, header included; `None` while its length has not
-/// come. The body need not be there yet.
+/// The size of the first frame in `buf` including its header, or `None` if the length is
+/// incomplete. The body need not have arrived.
 ///
 /// # Errors
-/// What the header alone shows: reserved types, endless and oversized lengths.
+/// The header has a reserved type, or an unterminated or oversized length.
 pub fn size(buf: &[u8]) -> Result<Option<usize>, FrameError> {
     Ok(header(buf)?.map(|header| header.start + header.body))
 }
 
-/// Decodes the first frame of `buf` as the negotiated `version` lays it out, and tells how many
-/// bytes it took; `None` while it is incomplete. Bytes behind the last field are ignored.
+/// Decodes the first frame in `buf` at the negotiated `version`. Returns it with its size, or
+/// `None` if it is incomplete. Bytes after the last field are ignored.
 ///
 /// # Errors
-/// See [`FrameError`]; the frame before the bad one was already given by an earlier call.
+/// See [`FrameError`].
 pub fn decode(buf: &[u8], version: u8) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
     let Some(header) = header(buf)? else {
         return Ok(None);

@@ -4,7 +4,7 @@
 use super::decode::has_stream;
 use super::{FRAME_SIZE_MAX, Flags, Frame, Recv, STRING_SIZE_MAX, setting};
 
-/// Why a frame cannot be written. Nothing was appended.
+/// An encoding error. Nothing was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
     /// A string is longer than [`STRING_SIZE_MAX`].
@@ -50,7 +50,7 @@ pub fn encode(frame: &Frame<'_>, version: u8, out: &mut Vec<u8>) -> Result<(), E
     Ok(())
 }
 
-/// Appends the fixed header and makes room for the body.
+/// Appends the fixed header and reserves space for the body.
 #[expect(clippy::cast_possible_truncation, reason = "seven bits of a checked size at a time")]
 pub(super) fn write_header(first: u8, mut size: usize, out: &mut Vec<u8>) {
     out.reserve(size + super::HEADER_SIZE_MAX);
@@ -150,9 +150,9 @@ fn body<S: Sink>(frame: &Frame<'_>, version: u8, s: &mut S) {
     }
 }
 
-/// Everything of a RECV but the payload.
+/// Writes all RECV fields except the payload.
 pub(super) fn recv_fields<S: Sink>(f: &Recv<'_>, version: u8, s: &mut S) {
-    // Old SDKs look at another bit and another order of stream fields (docs/protocol.md#versions).
+    // Older SDKs expect a different stream bit and field order (docs/protocol.md#versions).
     let setting = match f.stream {
         None if version < 5 => f.setting & !setting::STREAM,
         None | Some(_) => f.setting,
@@ -180,7 +180,7 @@ pub(super) fn recv_fields<S: Sink>(f: &Recv<'_>, version: u8, s: &mut S) {
     }
 }
 
-/// Where the fields of a body go.
+/// A destination for body fields.
 pub(super) trait Sink {
     fn bytes(&mut self, bytes: &[u8]);
     fn str(&mut self, text: &str);
@@ -190,7 +190,7 @@ pub(super) trait Sink {
     }
 }
 
-/// Counts and checks.
+/// A sink that measures a body and checks its limits.
 #[derive(Default)]
 pub(super) struct Measure {
     size: usize,
@@ -204,7 +204,7 @@ impl Measure {
         self.size += size;
     }
 
-    /// What the largest frame has left, in bytes; none when a string does not fit its field.
+    /// The bytes remaining below the frame limit, or 0 if a string is too long.
     pub(super) fn room(&self) -> usize {
         let is_writable = self.string <= STRING_SIZE_MAX;
         if is_writable { FRAME_SIZE_MAX.saturating_sub(self.size) } else { 0 }

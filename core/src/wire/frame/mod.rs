@@ -21,7 +21,7 @@ pub(crate) const HEADER_SIZE_MAX: usize = 5;
 
 /// Bits of the setting byte of SEND and RECV (docs/protocol.md#setting).
 pub mod setting {
-    /// A receipt is wanted; stored and echoed only.
+    /// Requests a read receipt; stored and echoed only.
     pub const RECEIPT: u8 = 0x80;
     /// Signal message; echoed only.
     pub const SIGNAL: u8 = 0x20;
@@ -37,25 +37,25 @@ pub mod setting {
 pub enum Kind {
     /// First packet of a client.
     Connect = 1,
-    /// Answer to CONNECT.
+    /// Response to CONNECT.
     Connack = 2,
     /// A message from a client.
     Send = 3,
-    /// Answer to SEND.
+    /// Response to SEND.
     Sendack = 4,
     /// A message to a client.
     Recv = 5,
-    /// Receipt of a RECV.
+    /// Acknowledges a RECV.
     Recvack = 6,
-    /// Keep-alive question.
+    /// Keep-alive request.
     Ping = 7,
-    /// Keep-alive answer.
+    /// Keep-alive response.
     Pong = 8,
-    /// The server ends the session (ignored from clients).
+    /// The server closes the session (ignored from clients).
     Disconnect = 9,
     /// Subscribe or unsubscribe (ignored).
     Sub = 10,
-    /// Answer to SUB (never sent).
+    /// Response to SUB (never sent).
     Suback = 11,
     /// A stream event to a client.
     Event = 12,
@@ -66,11 +66,11 @@ pub enum Kind {
 pub struct Flags {
     /// Bit 0: not stored, no seq, no retry.
     pub no_persist: bool,
-    /// Bit 1: counts as unread.
+    /// Bit 1: clients show an unread badge.
     pub red_dot: bool,
     /// Bit 2: command message.
     pub sync_once: bool,
-    /// Bit 3: the client sends this again.
+    /// Bit 3: a client retry.
     pub dup: bool,
 }
 
@@ -141,10 +141,10 @@ pub struct Connect<'a> {
     pub version: u8,
     /// 0 app, 1 web, 2 pc, 99 system; any number is accepted (docs/protocol.md#devices).
     pub device_flag: u8,
-    /// Names the device; may be empty.
+    /// May be empty.
     pub device_id: &'a str,
     pub uid: &'a str,
-    /// Proof for the uid.
+    /// The authentication token.
     pub token: &'a str,
     /// Client's clock in ms by contract (the Go SDK sends seconds).
     pub client_timestamp: i64,
@@ -153,9 +153,9 @@ pub struct Connect<'a> {
 }
 
 impl Connect<'_> {
-    /// About how many bytes its frame has.
+    /// The approximate frame size in bytes.
     pub(crate) fn size(&self) -> u64 {
-        /// Its head, numbers and the lengths of texts.
+        /// The header, numeric fields and string lengths.
         const FIXED_SIZE: usize = 20;
         let texts = [self.device_id, self.uid, self.token, self.client_key];
         let size = FIXED_SIZE + texts.iter().map(|text| text.len()).sum::<usize>();
@@ -165,16 +165,16 @@ impl Connect<'_> {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Connack<'a> {
-    /// Negotiated version; written when `Some`, which must be so for client versions above 3
-    /// and never below (docs/protocol.md#versions).
+    /// The negotiated version. Must be `Some` exactly when the client's version is above 3
+    /// (docs/protocol.md#versions).
     pub server_version: Option<u8>,
     /// Server's clock minus the client's, in ms.
     pub time_diff: i64,
     /// A [`crate::code::Code`].
     pub reason: u8,
-    /// Base64 of the server's X25519 public key; empty when refused or not encrypted.
+    /// Base64 of the server's X25519 public key; empty if rejected or unencrypted.
     pub server_key: &'a str,
-    /// Initialisation vector, 16 characters; empty when refused or not encrypted.
+    /// The initialization vector, 16 characters; empty if rejected or unencrypted.
     pub salt: &'a str,
     /// Node that holds the socket; on the wire from version 4 on.
     pub node_id: u64,
@@ -186,9 +186,9 @@ pub struct Send<'a> {
     pub flags: Flags,
     /// Bits of [`setting`].
     pub setting: u8,
-    /// Client's number of the send, echoed.
+    /// The client's sequence number, echoed in SENDACK.
     pub client_seq: u32,
-    /// Client's key of the message.
+    /// The sender's idempotency key.
     pub client_msg_no: &'a str,
     /// Present at versions 2 to 4 with [`setting::STREAM`]; `None` is then written as empty.
     pub stream_no: Option<&'a str>,
@@ -210,11 +210,11 @@ pub struct Send<'a> {
 pub struct Sendack {
     /// The flags of the SEND.
     pub flags: Flags,
-    /// Given to refused sends too.
+    /// Also assigned to rejected sends.
     pub message_id: i64,
-    /// Of the SEND.
+    /// Echoed from the SEND.
     pub client_seq: u32,
-    /// Place in the channel from 1; 0 when not stored or refused.
+    /// The position in the channel, from 1; 0 if not stored or rejected.
     pub message_seq: u32,
     /// A [`crate::code::Code`].
     pub reason: u8,
@@ -228,7 +228,7 @@ pub struct Stream<'a> {
     pub flag: u8,
     /// Stream number.
     pub no: &'a str,
-    /// Stream id.
+    /// Stream ID.
     pub id: u64,
 }
 
@@ -249,13 +249,12 @@ pub struct Recv<'a> {
     pub channel_type: u8,
     /// Seconds; on the wire from version 3 on.
     pub expire: u32,
-    /// Key given by the sender.
+    /// The sender's idempotency key.
     pub client_msg_no: &'a str,
     /// Only found in frames of a v2.2.5 server, see [`Stream`].
     pub stream: Option<Stream<'a>>,
-    /// Id of the message.
     pub message_id: i64,
-    /// Place in the channel, 0 when not stored.
+    /// The position in the channel; 0 if not stored.
     pub message_seq: u32,
     /// When the message was stored, in seconds.
     pub timestamp: i32,
@@ -267,11 +266,10 @@ pub struct Recv<'a> {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Recvack {
-    /// Those of the RECV in most SDKs; they decide what the ack does (docs/protocol.md#recvack).
+    /// Most SDKs echo the RECV's flags. They determine the acknowledgement's effect
+    /// (docs/protocol.md#recvack).
     pub flags: Flags,
-    /// Id of the message.
     pub message_id: i64,
-    /// Place in the channel.
     pub message_seq: u32,
 }
 
@@ -279,7 +277,7 @@ pub struct Recvack {
 pub struct Disconnect<'a> {
     /// A [`crate::code::Code`], always ConnectKick from the server.
     pub reason: u8,
-    /// For people.
+    /// A human-readable reason.
     pub text: &'a str,
 }
 
@@ -287,7 +285,7 @@ pub struct Disconnect<'a> {
 pub struct Sub<'a> {
     /// Bits of [`setting`].
     pub setting: u8,
-    /// Client's number of the subscription.
+    /// The client's subscription number.
     pub sub_no: &'a str,
     pub channel_id: &'a str,
     pub channel_type: u8,
@@ -299,13 +297,10 @@ pub struct Sub<'a> {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Suback<'a> {
-    /// Of the SUB.
+    /// Echoed from the SUB, like the next three fields.
     pub sub_no: &'a str,
-    /// Of the SUB.
     pub channel_id: &'a str,
-    /// Of the SUB.
     pub channel_type: u8,
-    /// Of the SUB.
     pub action: u8,
     /// A [`crate::code::Code`].
     pub reason: u8,
@@ -314,11 +309,11 @@ pub struct Suback<'a> {
 /// EVENT (docs/protocol.md#event). Send it to version 5 and above only.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Event<'a> {
-    /// Event id.
+    /// Event ID.
     pub id: &'a str,
     /// Event type, e.g. `stream.delta`.
     pub kind: &'a str,
-    /// ms, as the author gave it.
+    /// Milliseconds, as supplied by the sender.
     pub timestamp: i64,
     /// JSON.
     pub data: &'a [u8],

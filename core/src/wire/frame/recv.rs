@@ -4,13 +4,13 @@ use super::encode::{Measure, Sink, recv_fields, write_header};
 use super::{EncodeError, Flags, Kind, Recv, VERSION_LATEST};
 use crate::wire::crypto::{Blank, Cipher, MESSAGE_KEY_SIZE, plain_size_max, sealed_size};
 
-/// What a RECV says besides key and payload. Strings are already those of the receiver's view:
-/// `from_uid` and `channel_id` follow docs/protocol.md#channel-ids.
+/// A RECV's fields other than the message key and payload. `from_uid` and `channel_id` are as the
+/// recipient sees them (docs/protocol.md#channel-ids).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecvHead<'a> {
     /// redDot, syncOnce and noPersist of the SEND; DUP is never set.
     pub flags: Flags,
-    /// The setting byte of the SEND, whole.
+    /// The SEND's setting byte, unchanged.
     pub setting: u8,
     /// Sender; empty for the system user.
     pub from_uid: &'a str,
@@ -19,11 +19,10 @@ pub struct RecvHead<'a> {
     pub channel_type: u8,
     /// Seconds.
     pub expire: u32,
-    /// Key given by the sender.
+    /// The sender's idempotency key.
     pub client_msg_no: &'a str,
-    /// Id of the message.
     pub message_id: i64,
-    /// Place in the channel, 0 when not stored.
+    /// The position in the channel; 0 if not stored.
     pub message_seq: u32,
     /// When the message was stored, in seconds.
     pub timestamp: i32,
@@ -48,7 +47,7 @@ impl<'a> From<&Recv<'a>> for RecvHead<'a> {
     }
 }
 
-/// Place-holder that the message key overwrites.
+/// Overwritten with the message key.
 const KEY_BLANK: &str = "00000000000000000000000000000000";
 const _: () = assert!(KEY_BLANK.len() == MESSAGE_KEY_SIZE);
 
@@ -114,8 +113,8 @@ pub fn encode_recv(
     Ok(())
 }
 
-/// Appends a RECV like [`encode_recv`], with `payload` as it is: [`Batch`](crate::wire::crypto::Batch) seals
-/// and signs it.
+/// Like [`encode_recv`], but leaves encryption and signing to
+/// [`SealBatch`](crate::wire::crypto::SealBatch).
 ///
 /// # Errors
 /// See [`EncodeError`]; `out` is then unchanged.
@@ -134,7 +133,7 @@ pub fn encode_blank_recv(
     Ok(Blank { cipher: *cipher, key_at, payload: Some(start..start + payload.len()) })
 }
 
-/// Appends a RECV up to its payload. Returns where the message key stands.
+/// Appends a RECV up to its payload and returns the offset of the message key.
 fn write_head(
     out: &mut Vec<u8>,
     version: u8,
@@ -148,7 +147,7 @@ fn write_head(
     measure.skip(payload_size);
     let size = measure.finish()?;
     write_header((Kind::Recv as u8) << 4 | head.flags.to_bits(), size, out);
-    // The key stands behind the setting byte and its own length.
+    // The key follows the setting byte and its own length prefix.
     let key_start = out.len() + 3;
     recv_fields(&recv, version, out);
     Ok(key_start)

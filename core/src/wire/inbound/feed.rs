@@ -1,4 +1,4 @@
-//! One read: the walk from socket bytes to packets.
+//! Decodes the bytes of one socket read into packets.
 
 use std::mem;
 use std::ops::Range;
@@ -10,33 +10,33 @@ use crate::wire::jsonrpc::{self, OBJECT_SIZE_MAX, RpcError, Scan, Scanner};
 use crate::wire::proxy::{self, Proxy};
 use crate::wire::websocket::{self, Reader, Role, Step, client_response};
 
-/// Bytes being read. Dropping it keeps what was not taken.
+/// A cursor over received bytes. Dropping it buffers the unread remainder.
 #[derive(Debug)]
 pub struct Feed<'b> {
     pub(super) inbound: &'b mut Inbound,
-    /// Used instead of `fresh` when bytes had been kept.
+    /// Used instead of `fresh` if input was already buffered.
     pub(super) held: Vec<u8>,
     pub(super) fresh: &'b mut [u8],
-    /// Payload bytes that wait to be read; `ready.end` is `place` unless it is empty.
+    /// Unread payload bytes. Unless it is empty, `ready.end` equals `offset`.
     pub(super) ready: Range<usize>,
-    /// Socket bytes up to here were taken.
+    /// The number of socket bytes consumed.
     pub(super) place: usize,
-    /// The packet in `Inbound::part` was given out.
+    /// The packet in `Inbound::part` was returned to the caller.
     pub(super) taken: bool,
 }
 
-/// A packet whose borders are known.
+/// A packet whose boundaries are known.
 enum Found {
     Peer(Forwarded),
     Garbage(RpcError),
     Close,
     /// In `Inbound::part`.
     Part,
-    /// Here in the data.
+    /// At this range of the input.
     Here(Range<usize>),
 }
 
-/// What the transport gave.
+/// The result of reading from the transport layer.
 enum Refill {
     Payload,
     Peer(Forwarded),
@@ -45,12 +45,12 @@ enum Refill {
 }
 
 impl Feed<'_> {
-    /// The next packet, or `None` when the rest is not whole. What the transport itself answers
-    /// (upgrade, pong, close) is appended to `out`, also before an error.
+    /// The next packet, or `None` if the remainder is incomplete. Transport responses (upgrade,
+    /// pong, close) are appended to `out`, even on error.
     ///
     /// # Errors
-    /// See [`WireError`]. Packets before the bad one were given by earlier calls; later calls
-    /// give `None`.
+    /// See [`WireError`]. Earlier packets have already been returned, and later calls return
+    /// `None`.
     pub fn next(&mut self, out: &mut Vec<u8>) -> Result<Option<Incoming<'_>>, WireError> {
         let found = match self.find(out) {
             Ok(Some(found)) => found,
@@ -99,7 +99,7 @@ impl Feed<'_> {
         decoded.map(Some)
     }
 
-    /// Sets the negotiated version, by which later frames are read.
+    /// Sets the negotiated version for subsequent frames.
     pub fn set_version(&mut self, version: u8) {
         self.inbound.version = version;
     }
@@ -110,7 +110,7 @@ impl Feed<'_> {
         self.inbound.is_json()
     }
 
-    /// Drops everything that is left, now and later. `is_closed`: a close frame was written.
+    /// Discards all remaining and future input. `is_closed`: a close frame was written.
     fn finish(&mut self, is_closed: bool) {
         if is_closed {
             self.inbound.link = Link::Done;
@@ -196,8 +196,8 @@ impl Feed<'_> {
         }
     }
 
-    /// Looks for a packet in `ready`, which is not empty; moves what is not whole into
-    /// `Inbound::part`. With `None` either `ready` is empty or the mode has changed.
+    /// Looks for a packet in the non-empty `ready` range, moving an incomplete one to
+    /// `Inbound::part`. On `None`, either `ready` is empty or the mode has changed.
     fn packet(&mut self) -> Result<Option<Found>, WireError> {
         match self.inbound.mode {
             Mode::Start => self.start(),
@@ -234,13 +234,14 @@ impl Feed<'_> {
         }
     }
 
-    /// The first byte that is not white space tells JSON-RPC from binary (docs/protocol.md#json-rpc).
+    /// The first non-whitespace byte distinguishes JSON-RPC from binary
+    /// (docs/protocol.md#json-rpc).
     fn detect(&mut self, mut blank: bool) -> Result<Option<Found>, WireError> {
         if !self.inbound.json_allowed {
             self.inbound.mode = Mode::Binary;
             return Ok(None);
         }
-        // What a text message begins with is text, but for those that send CONNECT as one.
+        // A text message implies JSON-RPC, except that some clients send a binary CONNECT as text.
         let is_text = matches!(&self.inbound.link, Link::Ws(reader) if reader.is_text());
         while let Some(&byte) = self.data().get(self.ready.clone()).and_then(<[u8]>::first) {
             match byte {
@@ -334,7 +335,7 @@ impl Feed<'_> {
         Ok(found)
     }
 
-    /// Moves payload bytes from the front of `ready` behind the part.
+    /// Moves bytes from the front of `ready` to the end of the partial packet.
     fn keep(&mut self, size: usize) {
         let end = self.ready.start + size;
         let data = if self.held.is_empty() { &*self.fresh } else { &self.held };
@@ -343,8 +344,8 @@ impl Feed<'_> {
         self.ready.start = end;
     }
 
-    /// Puts the part back in front of `ready`, so that both lie together. Rare: at most once
-    /// per read while a PROXY header is incomplete.
+    /// Joins the partial packet and `ready` into contiguous memory. Happens at most once per read,
+    /// and only while a PROXY header is incomplete.
     fn unread(&mut self) {
         if self.inbound.part.is_empty() {
             return;

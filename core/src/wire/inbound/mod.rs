@@ -1,12 +1,11 @@
-//! The reader of one connection: socket bytes in, whole packets out.
+//! The per-connection decoder: socket bytes in, complete packets out.
 //!
 //! ```text
 //! fed bytes ─► (upgrade) ─► payload bytes ─► (PROXY) ─► mode by first byte ─► packets
 //! ```
 //!
-//! Packets are read where they lie in the fed slice. Memory is held only for a packet that is
-//! not whole yet, and for what the caller has left unread; between two whole packets an idle
-//! connection holds nothing on the heap.
+//! Packets are decoded in place. Only incomplete packets and unread input are buffered, so an idle
+//! connection holds no heap memory.
 
 mod feed;
 
@@ -20,32 +19,32 @@ use super::proxy::ProxyError;
 use super::websocket::{CloseCode, Reader, Role, UpgradeError, WebSocketError, accept_key};
 use crate::forwarded::Forwarded;
 
-/// What carries the bytes. TLS is below this.
+/// The transport, above any TLS layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
-    /// Packets back to back, perhaps behind a PROXY header.
+    /// Consecutive packets, after an optional PROXY header.
     Tcp,
     /// An HTTP upgrade, then packets in WebSocket frames.
     Ws,
 }
 
-/// What a connection brought.
+/// An item decoded from a connection.
 #[derive(Debug)]
 pub enum Incoming<'a> {
-    /// For whom a gateway in front speaks, by the PROXY header or those of the upgrade. To be believed from trusted
-    /// ones only.
+    /// The client address from a PROXY header or the upgrade request. Use it only if the proxy is
+    /// trusted.
     Peer(Forwarded),
     /// A binary frame.
     Frame(Frame<'a>),
-    /// A JSON-RPC object, or what to answer to one that cannot be handled.
+    /// A JSON-RPC request, or the error response for an invalid one.
     Rpc(Result<RpcRequest<'a>, RpcError>),
     /// A server's JSON-RPC object (clients only).
     Reply(RpcReply<'a>),
-    /// The peer closed the WebSocket; the answer was appended. Nothing follows.
+    /// The peer closed the WebSocket, and the close reply was appended. Nothing follows.
     Close,
 }
 
-/// Why a connection cannot go on. Close it once what was appended to `out` has left.
+/// A fatal protocol error. Flush `out`, then close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     #[error(transparent)]
@@ -64,24 +63,24 @@ pub enum WireError {
     Reply,
 }
 
-/// What lies below the packets.
+/// The state of the transport layer.
 #[derive(Clone, Debug)]
 enum Link {
     Tcp,
     /// Waiting for the request head.
     Upgrade,
-    /// Waiting for the answer, which must accept with this key.
+    /// Waiting for the upgrade response, which must carry this accept key.
     Upgrading(Box<str>),
     Ws(Reader),
-    /// A WebSocket whose packets are broken: all further bytes are dropped. It has no close frame
-    /// yet.
+    /// A WebSocket that carried a malformed packet. Input is discarded, and the close frame is
+    /// still to be sent.
     Deaf(Reader),
     /// Closed or failed: all further bytes are dropped.
     Done,
 }
 
 impl WireError {
-    /// What a WebSocket is closed with.
+    /// The WebSocket close code for this error.
     #[must_use]
     pub const fn close_code(&self) -> CloseCode {
         match self {
@@ -98,7 +97,7 @@ impl WireError {
 }
 
 impl Link {
-    /// Drops everything from now on.
+    /// Discards all further input.
     fn end(&mut self) {
         *self = match mem::replace(self, Self::Done) {
             Self::Ws(reader) => Self::Deaf(reader),
@@ -113,12 +112,12 @@ impl Link {
     }
 }
 
-/// What the payload bytes are. Fixed by the first one and kept (docs/protocol.md#json-rpc).
+/// The protocol, which the first payload byte selects permanently (docs/protocol.md#json-rpc).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
-    /// Nothing but a PROXY header may have come.
+    /// Checking for a PROXY header.
     Start,
-    /// Behind the PROXY header.
+    /// After any PROXY header.
     Detect {
         /// White space was skipped; only `{` may follow.
         blank: bool,
@@ -135,11 +134,11 @@ pub struct Inbound {
     role: Role,
     json_allowed: bool,
     version: u8,
-    /// Bytes at the front of `raw` that are payload already.
+    /// The number of bytes at the front of `raw` that are already unmasked payload.
     ready: usize,
-    /// Socket bytes that wait: half a header, or what the caller left.
+    /// Buffered socket bytes: a partial header or unread input.
     raw: Vec<u8>,
-    /// The front of a packet that is not whole.
+    /// The start of an incomplete packet.
     part: Vec<u8>,
 }
 
@@ -177,7 +176,7 @@ impl Inbound {
         Self { link, mode, role: Role::Client, ..Self::new(transport, json) }
     }
 
-    /// Sets the negotiated version, by which later frames are read.
+    /// Sets the negotiated version for subsequent frames.
     pub fn set_version(&mut self, version: u8) {
         self.version = version;
     }
@@ -198,8 +197,8 @@ impl Inbound {
         matches!(self.link, Link::Tcp | Link::Ws(_))
     }
 
-    /// Ends the connection from this side: a WebSocket gets its close frame, if it is open and has
-    /// none. Write nothing after it.
+    /// Closes the connection locally, appending a WebSocket close frame if one is due. Write
+    /// nothing after it.
     pub fn close(&mut self, code: CloseCode, out: &mut Vec<u8>) {
         if let Link::Ws(reader) | Link::Deaf(reader) = &self.link {
             reader.close(code, out);
@@ -207,29 +206,29 @@ impl Inbound {
         self.link = Link::Done;
     }
 
-    /// Asks the other side of an open WebSocket for a sign of life, which whatever lies between hears too.
+    /// Sends a ping on an open WebSocket, which also keeps intermediate proxies from timing out.
     pub fn ping(&self, out: &mut Vec<u8>) {
         if let Link::Ws(reader) = &self.link {
             reader.ping(out);
         }
     }
 
-    /// Whether these bytes are an answer to [`Self::ping`] and nothing else. Browsers give it by themselves, also for
-    /// a page that sleeps.
+    /// Whether these bytes are exactly a reply to [`Self::ping`]. Browsers reply automatically,
+    /// even for a suspended page.
     #[must_use]
     pub(crate) fn is_pong(&self, bytes: &[u8]) -> bool {
         self.raw.is_empty() && matches!(&self.link, Link::Ws(reader) if reader.is_pong(bytes))
     }
 
-    /// Bytes held on the heap for what is not whole or was left unread.
+    /// Heap bytes used for incomplete or unread input.
     #[must_use]
     pub fn held_size(&self) -> usize {
         self.raw.capacity() + self.part.capacity()
     }
 
-    /// Offers bytes that follow those of the last call; WebSocket payloads are unmasked in
-    /// place. Take packets with [`Feed::next`] until it gives `None`. What is not taken when the
-    /// feed is dropped is kept for the next one, which may be fed nothing.
+    /// Supplies the next bytes; WebSocket payloads are unmasked in place. Call [`Feed::next`] until
+    /// it returns `None`. Input left when the feed is dropped is buffered for the next feed, which
+    /// may be empty.
     pub fn feed<'b>(&'b mut self, bytes: &'b mut [u8]) -> Feed<'b> {
         let ready = 0..mem::take(&mut self.ready);
         let mut held = mem::take(&mut self.raw);

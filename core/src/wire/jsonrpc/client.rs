@@ -87,24 +87,24 @@ fn request(out: &mut Vec<u8>, method: &str, id: Option<&str>) {
     put(out, ",\"params\":{");
 }
 
-/// One object of a server. A reply has an id and a result or an error; a notification has a
-/// method and params.
+/// An object from a server. A reply has an ID and a result or error; a notification has a method
+/// and params.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, bound(deserialize = "'de: 'a"))]
 pub struct RpcReply<'a> {
-    /// Of the request.
+    /// The request's ID.
     #[serde(borrow)]
     pub id: Option<RpcId<'a>>,
     /// `recv`, `event` or `disconnect`.
     #[serde(borrow)]
     pub method: Option<Cow<'a, str>>,
-    /// Unread params.
+    /// Unparsed.
     #[serde(borrow)]
     pub params: Option<&'a RawValue>,
-    /// Unread result.
+    /// Unparsed.
     #[serde(borrow)]
     pub result: Option<&'a RawValue>,
-    /// Unread error.
+    /// Unparsed.
     #[serde(borrow)]
     pub error: Option<&'a RawValue>,
 }
@@ -121,9 +121,9 @@ pub struct RpcRecv {
     pub expire: u32,
     /// Decimal.
     pub message_id: String,
-    /// Place in the channel.
+    /// The position in the channel.
     pub message_seq: u32,
-    /// Key given by the sender.
+    /// The sender's idempotency key.
     pub client_msg_no: String,
     /// When the message was stored, in seconds.
     pub timestamp: i32,
@@ -166,10 +166,10 @@ impl RpcSetting {
     }
 }
 
-/// Reads one whole object of a server.
+/// Parses one complete object from a server.
 ///
 /// # Errors
-/// Text that is not such an object.
+/// The object is malformed.
 pub fn decode_reply(object: &[u8]) -> Result<RpcReply<'_>, serde_json::Error> {
     serde_json::from_slice(object)
 }

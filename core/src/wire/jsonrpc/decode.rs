@@ -9,10 +9,10 @@ use crate::{
     wire::frame::{Recvack, VERSION_LATEST},
 };
 
-/// Reads one whole object as [`Scanner`](super::Scanner) bounds it.
+/// Parses one complete object, as delimited by [`Scanner`](super::Scanner).
 ///
 /// # Errors
-/// See [`RpcError`]: answer it and go on with the next object.
+/// See [`RpcError`]. Send it to the client and continue with the next object.
 pub fn decode(object: &[u8]) -> Result<RpcRequest<'_>, RpcError> {
     let anonymous = |message: String| RpcError { id: None, message };
     let Members(members) = match serde_json::from_slice(object) {
@@ -33,7 +33,7 @@ pub fn decode(object: &[u8]) -> Result<RpcRequest<'_>, RpcError> {
     probe.call()
 }
 
-/// The members of the envelope, values unread.
+/// The top-level members, with unparsed values.
 #[derive(Default)]
 struct Probe<'a> {
     jsonrpc: Option<Cow<'a, str>>,
@@ -75,7 +75,7 @@ impl<'a> Probe<'a> {
         Ok(probe)
     }
 
-    /// The id as a reply repeats it, where it can.
+    /// The ID to echo in the reply, if it is valid.
     fn reply_id(&self) -> Option<RpcId<'a>> {
         let id = self.id?;
         if super::value::kind(id) == "number" && id != "null" {
@@ -196,7 +196,7 @@ fn send<'a>(params: &Object<'a>) -> Result<RpcCall<'a>, String> {
 fn recvack<'a>(params: &Object<'a>) -> Result<RpcCall<'a>, String> {
     Ok(RpcCall::Recvack(Recvack {
         flags: params.header()?,
-        // An id that is no number names no message (docs/protocol.md#json-rpc).
+        // A non-numeric ID matches no message (docs/protocol.md#json-rpc).
         message_id: params.str("messageId", "message_id")?.parse().unwrap_or(0),
         message_seq: params.number("messageSeq", "message_seq", "uint32")?,
     }))
@@ -209,7 +209,7 @@ fn disconnect<'a>(params: &Object<'a>) -> Result<RpcCall<'a>, String> {
     })
 }
 
-/// The low eight bits: v2 cuts numbers that do not fit.
+/// Truncates to eight bits, as v2 does.
 fn low(value: i64) -> u8 {
     let [.., low] = value.to_be_bytes();
     low

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::{RpcId, value::SETTING_NAMES};
 use crate::wire::frame::{Event, Flags, RecvHead, Sendack};
 
-/// What a successful connect is answered with.
+/// The result of a successful connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectResult {
     /// Negotiated version.
@@ -19,8 +19,8 @@ pub struct ConnectResult {
     pub node_id: u64,
 }
 
-/// Appends the result of connect. A refused one is an error object instead, with the reason as
-/// code and its name as message (docs/protocol.md#json-rpc). All members are always there.
+/// Appends the result of connect, always with all members. A rejection is sent as an error object
+/// instead, with the reason code and its name (docs/protocol.md#json-rpc).
 pub fn encode_connect_result<'a>(
     out: &mut Vec<u8>,
     id: impl Into<RpcId<'a>>,
@@ -38,7 +38,7 @@ pub fn encode_connect_result<'a>(
     put(out, "}}");
 }
 
-/// Appends the result of send; a refused one is a result too.
+/// Appends the result of send, which is also used for rejections.
 pub fn encode_send_result<'a>(out: &mut Vec<u8>, id: impl Into<RpcId<'a>>, ack: &Sendack) {
     reply(out, &id.into());
     put(out, ",\"result\":{");
@@ -55,13 +55,13 @@ pub fn encode_send_result<'a>(out: &mut Vec<u8>, id: impl Into<RpcId<'a>>, ack: 
     put(out, "}}");
 }
 
-/// Appends the answer to ping. The empty result is there for SDKs that need one.
+/// Appends the response to ping. Some SDKs require the empty result.
 pub fn encode_ping_result<'a>(out: &mut Vec<u8>, id: impl Into<RpcId<'a>>) {
     reply(out, &id.into());
     put(out, ",\"result\":{}}");
 }
 
-/// Appends an error object; `id` is left out where it is not known.
+/// Appends an error object, omitting `id` if it is unknown.
 pub fn encode_error<'a>(
     out: &mut Vec<u8>,
     id: Option<impl Into<RpcId<'a>>>,
@@ -139,7 +139,7 @@ pub fn encode_disconnect(out: &mut Vec<u8>, reason: u8, text: &str) {
     put(out, "}}");
 }
 
-/// The beginning of a reply; an empty id is left out.
+/// Starts a reply, omitting an empty ID.
 fn reply(out: &mut Vec<u8>, id: &RpcId<'_>) {
     put(out, "{\"jsonrpc\":\"2.0\"");
     if !id.is_empty() {
@@ -173,7 +173,7 @@ pub(super) fn setting(out: &mut Vec<u8>, bits: u8) {
     put(out, "}");
 }
 
-/// The names that are on.
+/// Writes the flags that are set.
 fn switches(out: &mut Vec<u8>, names: [(&str, bool); 4]) {
     let mut first = true;
     for (name, _) in names.into_iter().filter(|(_, on)| *on) {

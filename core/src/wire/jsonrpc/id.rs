@@ -1,20 +1,20 @@
-//! What names a request: text or, as JSON-RPC 2.0 has it too, a number.
+//! JSON-RPC 2.0 request IDs, which are strings or numbers.
 
 use std::{borrow::Cow, fmt, ops::Deref};
 
 use serde::{Deserialize, Deserializer, de};
 
-/// A request's id. The reply gives it back as it came; it has none when the id is empty text.
+/// A request ID. The reply echoes it verbatim, or omits it if it is the empty string.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RpcId<'a> {
-    /// What a string says.
+    /// An unescaped string.
     Text(Cow<'a, str>),
     /// A number as it was written.
     Number(Cow<'a, str>),
 }
 
 impl RpcId<'_> {
-    /// The same, holding its own text.
+    /// Converts to an owned ID.
     #[must_use]
     pub fn into_owned(self) -> RpcId<'static> {
         match self {

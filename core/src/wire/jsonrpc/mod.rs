@@ -1,7 +1,7 @@
-//! JSON-RPC (docs/protocol.md#json-rpc): the same protocol as text, unencrypted.
+//! JSON-RPC (docs/protocol.md#json-rpc): the unencrypted text form of the client protocol.
 //!
-//! Where objects begin and end is found by [`Scanner`]; [`decode`] reads one whole object. The
-//! texts of errors are those of v2.2.5, so that logs and clients that match on them stay right.
+//! [`Scanner`] finds object boundaries, and [`decode`] parses a complete object. Error messages
+//! match v2.2.5, because clients and log filters depend on them.
 
 mod client;
 mod decode;
@@ -30,13 +30,12 @@ use crate::go_json::SyntaxError;
 /// Largest object, in bytes.
 pub const OBJECT_SIZE_MAX: usize = 1_048_576;
 
-/// A call from a client.
+/// A request or notification from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RpcRequest<'a> {
-    /// To be repeated in the reply; absent for notifications, may be empty (the reply then has
-    /// no id).
+    /// Echoed in the reply unless it is empty. Absent for notifications.
     pub id: Option<RpcId<'a>>,
-    /// What is asked.
+    /// The method and its parameters.
     pub call: RpcCall<'a>,
 }
 
@@ -45,14 +44,14 @@ pub struct RpcRequest<'a> {
 pub enum RpcCall<'a> {
     Connect(RpcConnect<'a>),
     Send(RpcSend<'a>),
-    /// Notification: recvack, never answered.
+    /// The recvack notification, which has no response.
     Recvack(Recvack),
     Ping,
-    /// Request: disconnect, never answered and without effect in v2.2.5.
+    /// The disconnect request, which has no response or effect in v2.2.5.
     Disconnect {
         /// As given, low eight bits.
         reason: u8,
-        /// For people.
+        /// A human-readable reason.
         text: Cow<'a, str>,
     },
 }
@@ -60,13 +59,13 @@ pub enum RpcCall<'a> {
 /// Params of connect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RpcConnect<'a> {
-    /// 0 or absent in the text is given here as 5.
+    /// Defaults to 5 if 0 or absent.
     pub version: u8,
     /// Device flag, low eight bits.
     pub device_flag: u8,
     pub device_id: Cow<'a, str>,
     pub uid: Cow<'a, str>,
-    /// Proof for the uid.
+    /// The authentication token.
     pub token: Cow<'a, str>,
     /// Client's clock in ms; 0 when absent.
     pub client_timestamp: i64,
@@ -79,32 +78,31 @@ pub struct RpcSend<'a> {
     pub flags: Flags,
     /// Members of `setting` as bits.
     pub setting: u8,
-    /// Empty when absent: the caller then draws 32 hexadecimal characters.
+    /// Empty if absent; the caller then generates 32 hexadecimal characters.
     pub client_msg_no: Cow<'a, str>,
     pub channel_id: Cow<'a, str>,
     /// Channel type, low eight bits.
     pub channel_type: u8,
     /// Seconds.
     pub expire: u32,
-    /// Topic, whatever the setting says.
+    /// Read regardless of the topic setting bit.
     pub topic: Cow<'a, str>,
     /// Decoded from base64, or the compact text of an object or array (docs/protocol.md#json-rpc).
     pub payload: Vec<u8>,
 }
 
-/// An object that cannot be handled. Answer it once with [`encode_error`], then go on, or close
-/// before authentication (docs/protocol.md#json-rpc).
+/// An invalid request. Respond once with [`encode_error`] and continue, or close the connection if
+/// it is unauthenticated (docs/protocol.md#json-rpc).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct RpcError {
-    /// The request's id, where it could be read.
+    /// The request ID, if it could be parsed.
     pub id: Option<RpcId<'static>>,
-    /// The text of the error object; its code is 0.
+    /// The error object's message; its code is 0.
     pub message: String,
 }
 
 impl RpcError {
-    /// The text is no JSON.
     fn no_json(fault: SyntaxError) -> Self {
         let message = format!("jsonrpc: invalid message structure or field combination: {fault}");
         Self { id: None, message }

@@ -1,30 +1,30 @@
-//! Where an object begins and ends in a stream of bytes, looked at once each.
+//! Finds JSON object boundaries in a byte stream in a single pass.
 
 use super::RpcError;
 use crate::go_json::SyntaxError;
 
-/// What [`Scanner::scan`] found. Counts are bytes of the given slice.
+/// The result of [`Scanner::scan`]. Offsets are relative to the given slice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scan {
-    /// Nothing but what may be dropped: all of it.
+    /// The whole slice can be discarded.
     Blank,
-    /// An object or array that goes on behind the slice.
+    /// An object or array continues past the slice.
     Part {
         /// Bytes to drop in front of it.
         skip: usize,
     },
-    /// An object or array ends at `end`; with an earlier part in front it is whole.
+    /// An object or array, which may have started in an earlier slice, ends at `end`.
     Whole {
         /// Bytes to drop in front of it.
         skip: usize,
         /// Its end.
         end: usize,
     },
-    /// No JSON object. All up to the next `{` or `[` will be dropped without further errors.
+    /// Not a JSON object. Input up to the next `{` or `[` is discarded without further errors.
     Garbage {
         /// Bytes to drop.
         skip: usize,
-        /// To be answered once.
+        /// Reported to the client once.
         error: RpcError,
     },
 }
@@ -35,7 +35,7 @@ pub enum Scan {
 /// in invalid JSON such as `{"a":]}` it drops the broken object as a whole.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Scanner {
-    /// Open brackets of the kind of the outermost.
+    /// The nesting depth, counting only the outermost bracket type.
     depth: u32,
     array: bool,
     string: bool,
@@ -45,7 +45,7 @@ pub struct Scanner {
 }
 
 impl Scanner {
-    /// Looks at bytes that follow those of the last call.
+    /// Scans the next bytes of the stream.
     pub fn scan(&mut self, bytes: &[u8]) -> Scan {
         let mut skip = 0;
         if self.depth == 0 {

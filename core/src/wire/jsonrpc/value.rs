@@ -47,7 +47,7 @@ impl<'de> Visitor<'de> for TextVisitor {
     }
 }
 
-/// An object's members in order, values unread.
+/// An object's members in order, with unparsed values.
 pub(super) struct Members<'a>(pub(super) Vec<(Cow<'a, str>, &'a RawValue)>);
 
 impl<'de> Deserialize<'de> for Members<'de> {
@@ -72,7 +72,7 @@ impl<'de> Deserialize<'de> for Members<'de> {
     }
 }
 
-/// What a value is, by its first byte.
+/// The JSON type of a value, from its first byte.
 pub(super) fn kind(value: &str) -> &'static str {
     match value.as_bytes().first() {
         Some(b'"') => "string",
@@ -86,14 +86,14 @@ pub(super) fn kind(value: &str) -> &'static str {
 /// One object being read into fields.
 pub(super) struct Object<'a> {
     members: Vec<(Cow<'a, str>, &'a RawValue)>,
-    /// Name of the Go type, for error texts.
+    /// The name of the Go type, for error messages.
     go: &'static str,
-    /// Path to this object within the params, with a dot behind it.
+    /// The path to this object within the params, with a trailing dot.
     path: &'static str,
 }
 
 impl<'a> Object<'a> {
-    /// Reads `value`, which parses; `null` counts as an empty object.
+    /// Parses `value`, which must be valid JSON. `null` counts as an empty object.
     pub(super) fn read(value: &'a str, go: &'static str) -> Result<Self, String> {
         Self::read_at(value, go, "", || format!("value of type jsonrpc.{go}"))
     }
@@ -117,8 +117,8 @@ impl<'a> Object<'a> {
         Ok(Self { members, go, path })
     }
 
-    /// The last member of that name, or of the other one that some SDKs write (docs/protocol.md#json-rpc);
-    /// the first name wins. `null` counts as absent.
+    /// The last member called `name`, falling back to the alias that some SDKs use
+    /// (docs/protocol.md#json-rpc). `null` counts as absent.
     pub(super) fn get(&self, name: &str, other: &str) -> Option<&'a str> {
         let find = |name: &str| {
             let mut named = self.members.iter().rev();
@@ -152,7 +152,7 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// A whole number within `T`, its default when absent.
+    /// An integer that fits `T`, or the default if absent.
     pub(super) fn number<T: std::str::FromStr + Default>(
         &self,
         name: &str,

@@ -8,11 +8,11 @@ use crate::forwarded::Forwarded;
 
 /// Largest request head, in bytes: browsers send the cookies of the whole host with it.
 pub const HEAD_SIZE_MAX: usize = 65_536;
-/// A head up to this size is read again with all that comes of it, a larger one when it is whole.
+/// A head up to this size is reparsed on every read; a larger one only once it is complete.
 const EAGER_SIZE_MAX: usize = 2_048;
 const HEADER_COUNT_MAX: usize = 100;
 
-/// Why a request is no upgrade. An HTTP answer was appended; close when it has left.
+/// A failed upgrade. An HTTP response was appended; flush it and close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpgradeError {
     /// Not HTTP at all.
@@ -36,7 +36,7 @@ pub enum UpgradeError {
 }
 
 impl UpgradeError {
-    /// The cause stands in a header, for whoever forgot something in a gateway's settings.
+    /// Includes the cause in a header, to help diagnose misconfigured reverse proxies.
     fn response(self) -> String {
         let status = match self {
             Self::Oversized => "431 Request Header Fields Too Large",
@@ -52,14 +52,14 @@ impl UpgradeError {
 /// An accepted upgrade.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upgrade {
-    /// Bytes of the request head; what follows are frames.
+    /// The size of the request head, after which frames follow.
     pub size: usize,
-    /// What its headers say about the client.
+    /// The client address from the forwarding headers.
     pub forwarded: Forwarded,
 }
 
-/// Reads the request at the front of `buf`; `None` while its head is incomplete. The answer,
-/// good or bad, is appended to `out`.
+/// Parses the request at the front of `buf`, or returns `None` if its head is incomplete. Appends
+/// the success or error response to `out`.
 ///
 /// # Errors
 /// See [`UpgradeError`].
@@ -111,12 +111,12 @@ fn read_request(buf: &[u8], out: &mut Vec<u8>) -> Result<Option<Upgrade>, Upgrad
     Ok(Some(Upgrade { size, forwarded: forwarded(headers) }))
 }
 
-/// Whether an empty line stands in it.
+/// Whether the head contains its terminating empty line.
 fn has_end(head: &[u8]) -> bool {
     [&b"\n\r\n"[..], b"\n\n"].iter().any(|end| memmem::find(head, end).is_some())
 }
 
-/// What gateways say about the client.
+/// Extracts the forwarding headers.
 fn forwarded(headers: &[Header<'_>]) -> Forwarded {
     let chain = headers.iter().filter(|header| header.name.eq_ignore_ascii_case("X-Forwarded-For"));
     Forwarded::by_headers(
@@ -139,7 +139,7 @@ fn has_token(headers: &[Header<'_>], name: &str, token: &str) -> bool {
         .any(|value| value.trim_ascii().eq_ignore_ascii_case(token.as_bytes()))
 }
 
-/// What a server answers to a client's `Sec-WebSocket-Key`.
+/// The `Sec-WebSocket-Accept` value for a client's key.
 #[must_use]
 pub fn accept_key(key: &str) -> String {
     derive_accept_key(key.as_bytes())
@@ -160,7 +160,7 @@ pub fn client_request(out: &mut Vec<u8>, host: &str, path: &str, key: &str) {
     }
 }
 
-/// Reads a server's answer and gives its size; `None` while it is incomplete.
+/// Parses a server's response and returns its size, or `None` if it is incomplete.
 ///
 /// # Errors
 /// See [`UpgradeError`].

@@ -1,18 +1,18 @@
-//! Messages that go out: one packet each, never fragmented, header written in place.
+//! Outbound messages: one unfragmented message per packet, with the header written in place.
 
 use super::{Opcode, apply_mask};
 
-/// Room left for the header. Four bytes are right for 126 to 65 535 bytes of payload, that is
-/// for most RECVs; other payloads are moved, short ones by two bytes.
+/// Space reserved for the header. Four bytes fit payloads of 126 to 65,535 bytes, which covers most
+/// RECVs. Other payloads are shifted, short ones by two bytes.
 const ROOM: usize = 4;
 
-/// Where a message that is being written begins.
+/// The start of a message being written.
 #[derive(Debug)]
 #[must_use = "the message has no header before message_end"]
 pub struct MessageStart(usize);
 
 impl MessageStart {
-    /// Place of the message's first byte.
+    /// The offset of the message's first byte.
     #[must_use]
     pub const fn place(&self) -> usize {
         self.0

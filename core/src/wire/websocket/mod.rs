@@ -1,9 +1,9 @@
-//! WebSocket without a socket (docs/protocol.md#websocket): the upgrade, the frames that come in, the messages that
-//! go out.
+//! Sans-I/O WebSocket (docs/protocol.md#websocket): the upgrade, inbound frames and outbound
+//! messages.
 //!
-//! The payloads of all data frames form one byte stream, whatever their opcode and borders, so
-//! no message is ever put together here: payload bytes are unmasked where they lie and handed
-//! on as they come. Only control frames (≤ 125 bytes) and headers wait to be complete.
+//! Data frame payloads form one byte stream regardless of opcode and boundaries, so messages are
+//! never reassembled. Payloads are unmasked in place and passed on as they arrive. Only headers and
+//! control frames (≤ 125 bytes) are buffered until complete.
 
 mod handshake;
 mod message;
@@ -15,8 +15,8 @@ pub use handshake::{
 pub use message::{MessageStart, message_end, message_end_masked, message_start};
 pub use reader::{Reader, Step, WebSocketError};
 
-/// Largest message, in bytes over all its fragments. JS 1.3.5 packs up to five SENDs into one
-/// message, each of up to 1 MiB; no memory is taken on the strength of this number.
+/// The message size limit in bytes, across all fragments. JS SDK 1.3.5 packs up to five 1 MiB SENDs
+/// into one message. No memory is reserved based on this limit.
 pub const MESSAGE_SIZE_MAX: u64 = 6 * 1_048_576;
 
 /// Which side of the connection we are.
@@ -28,14 +28,14 @@ pub enum Role {
     Client,
 }
 
-/// Why a side ends the connection, as its close frame says it (RFC 6455 §7.4.1).
+/// The status code of a close frame (RFC 6455 §7.4.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseCode {
-    /// This side goes, or takes the other one for gone.
+    /// This side is shutting down or considers the peer gone.
     GoingAway = 1001,
-    /// What came is not the protocol.
+    /// A protocol error.
     Protocol = 1002,
-    /// What came is understood and not allowed.
+    /// A policy violation.
     Policy = 1008,
     /// A message is too long.
     TooBig = 1009,

@@ -1,4 +1,4 @@
-//! Frames that come in.
+//! Inbound WebSocket frames.
 
 use std::io::Cursor;
 use std::ops::Range;
@@ -8,7 +8,7 @@ use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
 use super::{CloseCode, MESSAGE_SIZE_MAX, Role, apply_mask};
 
-/// Why the peer broke the protocol. A close frame with code 1002 or 1009 was appended.
+/// A protocol violation by the peer. A close frame with code 1002 or 1009 was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WebSocketError {
     /// A client frame without a mask, or a server frame with one.
@@ -20,7 +20,7 @@ pub enum WebSocketError {
     /// A control frame in fragments or of more than 125 bytes.
     #[error("control frame is fragmented or too long")]
     Control,
-    /// A continuation of nothing, or a new message inside another.
+    /// An unexpected continuation frame, or a new message inside a fragmented one.
     #[error("fragments are out of order")]
     Fragment,
     /// Above [`MESSAGE_SIZE_MAX`].
@@ -28,15 +28,15 @@ pub enum WebSocketError {
     Oversized,
 }
 
-/// What [`Reader::step`] found.
+/// The result of [`Reader::step`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Payload bytes, now unmasked, at this range of the buffer.
     Data(Range<usize>),
-    /// The bytes from `place` on are no whole header or control frame yet; give them again,
-    /// with more behind them.
+    /// The header or control frame at `offset` is incomplete. Supply those bytes again with more
+    /// input.
     Need,
-    /// The peer closed; the answer was appended.
+    /// The peer closed the connection, and the close reply was appended.
     Close,
 }
 
@@ -49,7 +49,7 @@ pub struct Reader {
     text: bool,
     /// Rotated to the next payload byte.
     mask: [u8; 4],
-    /// Payload bytes of the current data frame that have not come.
+    /// Payload bytes of the current data frame that have yet to arrive.
     remaining: u64,
     /// Bytes of the current message, announced by its frames so far.
     message_size: u64,
@@ -62,11 +62,10 @@ impl Reader {
         Self { role, open: false, text: false, mask: [0; 4], remaining: 0, message_size: 0 }
     }
 
-    /// Goes on at `place` of `buf` and moves it behind what was taken. Pongs and close frames
-    /// are appended to `out`.
+    /// Reads from `buf` at `offset` and advances it. Pongs and close frames are appended to `out`.
     ///
     /// # Errors
-    /// See [`WebSocketError`]; the connection is to be closed when `out` has left.
+    /// See [`WebSocketError`]; flush `out` and close the connection.
     pub fn step(
         &mut self,
         buf: &mut [u8],
@@ -93,7 +92,7 @@ impl Reader {
             }
             let rest = buf.get(*place..).unwrap_or_default();
             let mut cursor = Cursor::new(rest);
-            // The only error it has besides missing bytes is a reserved opcode.
+            // Apart from incomplete input, the parser fails only on a reserved opcode.
             let Some((header, size)) =
                 FrameHeader::parse(&mut cursor).map_err(|_| WebSocketError::Reserved)?
             else {
@@ -151,13 +150,13 @@ impl Reader {
         self.control(0x89, &[], out);
     }
 
-    /// Whether these bytes, which follow the last that were taken, are an answer to [`Self::ping`] and nothing else.
+    /// Whether the next bytes are exactly a reply to [`Self::ping`].
     #[must_use]
     pub(crate) fn is_pong(&self, bytes: &[u8]) -> bool {
         self.remaining == 0 && bytes.len() == 6 && bytes.starts_with(&[0x8a, 0x80])
     }
 
-    /// Whether the message that goes on, or the last one, is text.
+    /// Whether the current or most recent message is text.
     #[must_use]
     pub(crate) const fn is_text(&self) -> bool {
         self.text
@@ -186,7 +185,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Unmasks what has come of the current frame.
+    /// Unmasks the available bytes of the current frame.
     fn data(&mut self, buf: &mut [u8], place: &mut usize) -> Step {
         let start = *place;
         let there = buf.len().saturating_sub(start);

@@ -1,5 +1,5 @@
-//! A node without sockets, disks or threads, driven by a fuzzer: shards, a log per slot, a store.
-//! It keeps the driver's side of the seam and checks the shards'.
+//! An in-memory node driven by a fuzzer: shards, a log per Raft group and a store. It follows the
+//! driver's contract and checks the shards' effects.
 
 mod operations;
 mod play;
@@ -25,19 +25,19 @@ use jindou_core::{
 pub(crate) use play::play;
 use store::Store;
 
-/// Turns after which the shards must have come to rest.
+/// The shards must be idle after this many turns.
 const TURNS_MAX: usize = 20_000;
 
-/// One end of a connection, as the driver sees it.
+/// The driver's view of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Line {
     Open,
-    /// The peer left; the shard has not been told yet.
+    /// The peer disconnected, but the shard has not processed the event yet.
     Leaving,
     Gone,
 }
 
-/// Which slots lead at the end.
+/// The Raft groups that the node leads at the end of a case.
 #[derive(Clone, Copy)]
 enum Leads {
     All,
@@ -45,7 +45,6 @@ enum Leads {
     None,
 }
 
-/// The node.
 struct Node {
     settings: Arc<Settings>,
     shards: Vec<Shard>,
@@ -57,13 +56,13 @@ struct Node {
     held_entries: VecDeque<(SlotId, u64, bytes::Bytes)>,
     hold_reads: bool,
     held_reads: VecDeque<(usize, ReadId, Rows)>,
-    /// Reads that the store will not answer.
+    /// The number of upcoming reads that will fail.
     failing_reads: u8,
     lines: BTreeMap<ConnId, Line>,
-    /// The connection at each place, with how it speaks.
+    /// The open connections and their protocols.
     clients: [Option<Client>; 3],
     next_generation: u32,
-    /// Of connections that say only whole JSON objects: the sends that must be answered.
+    /// Sends that require a response, on connections that have sent only complete JSON objects.
     sends: BTreeMap<ConnId, Vec<u64>>,
     outputs: BTreeMap<ConnId, Vec<u8>>,
     next_send: u64,
@@ -79,7 +78,7 @@ struct Client {
     conn: ConnId,
     port: Port,
     upgraded: bool,
-    /// Text or frames; `None`: nothing was said.
+    /// JSON-RPC or binary; `None` before the first packet.
     json: Option<bool>,
 }
 
@@ -88,7 +87,7 @@ impl Node {
         Self::on_store(settings, Store::default(), BTreeMap::new(), true, 7)
     }
 
-    /// A start on what a store and logs hold: entries beyond the applied position come again.
+    /// Starts from an existing store and logs, replaying entries after the applied position.
     fn on_store(
         settings: Settings,
         store: Store,
@@ -259,7 +258,7 @@ impl Node {
                 Effect::FetchSystems => panic!("there is no datasource"),
                 Effect::CheckToken(check) => panic!("nobody takes JWTs: {check:?}"),
                 Effect::Judge(candidate) => {
-                    // Some get no verdict, and one comes twice.
+                    // Some requests get no verdict, and the others get it twice.
                     let number = candidate.number;
                     let verdict = match number % 5 {
                         0 => continue,
@@ -310,14 +309,14 @@ impl Node {
         }
     }
 
-    /// The last first: several threads read, and nobody may rely on an order.
+    /// Completes reads in reverse, because concurrent reader threads guarantee no order.
     fn release_reads(&mut self) {
         while let Some((shard, id, rows)) = self.held_reads.pop_back() {
             self.event(shard, Event::Read { id, rows });
         }
     }
 
-    /// What was offered to the group is lost.
+    /// Fails the pending proposals.
     fn lose_proposals(&mut self, of: Option<SlotId>) {
         for (slot, proposal, entry) in std::mem::take(&mut self.held_entries) {
             if of.is_none_or(|of| of == slot) {
@@ -328,8 +327,7 @@ impl Node {
         }
     }
 
-    /// A snapshot of the slot is installed: it holds what the store holds. Reads of before may be
-    /// answered after it.
+    /// Installs a snapshot of the store's contents. Earlier reads may complete afterwards.
     fn install(&mut self, slot: SlotId) {
         self.lead(slot, false);
         self.lose_proposals(Some(slot));
@@ -365,7 +363,7 @@ impl Node {
         self.event(shard.0.into(), Event::Opened { conn, port, peer });
     }
 
-    /// The peer leaves.
+    /// Disconnects the client.
     fn close(&mut self, place: usize) {
         if let Some(client) = self.clients[place].take()
             && self.lines.get(&client.conn) == Some(&Line::Open)
@@ -393,13 +391,13 @@ impl Node {
         self.run();
     }
 
-    /// What this connection says from now on need not be whole.
+    /// Stops expecting responses on this connection, because its input may be malformed.
     fn garble(&mut self, conn: ConnId) {
         self.sends.remove(&conn);
         self.outputs.remove(&conn);
     }
 
-    /// The peers leave: then nobody is online.
+    /// Disconnects all clients and checks that no session remains.
     fn all_leave(&mut self) {
         let still: Vec<ConnId> = self
             .lines
@@ -419,8 +417,8 @@ impl Node {
         }
     }
 
-    /// Lets everything finish, with leaders or without: then nobody waits, and a follower that
-    /// has read the logs from their beginning holds the same state.
+    /// Runs to completion, with or without leaders. Checks that nothing is pending and that a
+    /// follower replaying the logs reaches the same state.
     fn finish(mut self, leads: Leads) {
         (self.hold_commits, self.hold_reads, self.failing_reads) = (false, false, 0);
         self.release_reads();

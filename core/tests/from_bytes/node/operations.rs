@@ -1,4 +1,4 @@
-//! What a fuzzer can do to a node.
+//! The operations that the fuzzer applies to a node.
 
 use std::fmt::Write as _;
 
@@ -15,13 +15,13 @@ use jindou_core::{
 use super::{Client, Node};
 use crate::{input::Input, values};
 
-/// The base point: a key that every server can agree with.
+/// The X25519 base point, which is always a valid public key.
 const CLIENT_KEY: &str = "CQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 const UPGRADE: &[u8] = b"GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\n\
     Connection: Upgrade\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
     Sec-WebSocket-Version: 13\r\n\r\n";
 
-/// Carries out the next operation. Some leave their events for the next step.
+/// Applies the next operation. Some leave their events queued for the next step.
 pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
     let operation = input.byte();
     let place = usize::from(input.byte()) % node.clients.len();
@@ -57,7 +57,7 @@ pub(super) fn next(node: &mut Node, input: &mut Input<'_>) {
             let leading = input.bit();
             if !leading {
                 node.lead(slot, false);
-                // What it had proposed may be lost, or be committed by its successor.
+                // Its proposals may be lost, or committed by its successor.
                 if input.bit() {
                     node.lose_proposals(Some(slot));
                 }
@@ -99,7 +99,7 @@ fn slot(node: &Node, input: &mut Input<'_>) -> SlotId {
     SlotId(u16::from(input.byte()) % node.settings.slot_count)
 }
 
-/// Says one thing in text or frame, as the port wants it.
+/// Sends one JSON-RPC or binary packet with the port's framing.
 fn packet(node: &mut Node, place: usize, json: bool, text: &[u8], frame: &Frame<'_>) {
     let Some(client) = node.clients[place] else {
         return;
@@ -129,7 +129,7 @@ fn speak(node: &mut Node, client: Client, json: bool, bytes: &[u8]) {
     node.say(client, &message);
 }
 
-/// As the inside of a JSON string.
+/// Escapes the contents of a JSON string.
 fn escaped(text: &str) -> String {
     let mut out = String::new();
     for char in text.chars() {
@@ -233,13 +233,13 @@ fn acknowledge(node: &mut Node, place: usize, input: &mut Input<'_>) {
     packet(node, place, json, text.as_bytes(), &Frame::Recvack(ack));
 }
 
-/// Something that another leader has proposed, or no leader at all.
+/// Commits an entry from another leader, or arbitrary bytes.
 fn foreign_entry(node: &mut Node, slot: SlotId, input: &mut Input<'_>) {
     let body = match input.byte() % 4 {
         0 => Committed::Blank,
         1 => Committed::Membership(input.bytes().to_vec().into()),
         2 => Committed::Entry(input.bytes().to_vec().into()),
-        // What is in another slot's log: whole, at the wrong place in time.
+        // Replay a valid earlier entry.
         _ => {
             let log = node.logs.get(&slot).into_iter().flatten();
             let entries: Vec<_> = log

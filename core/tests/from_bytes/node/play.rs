@@ -1,4 +1,4 @@
-//! A case: what the node is configured for, and what happens to it.
+//! One fuzz case: the node's settings and a sequence of operations.
 
 use jindou_core::{entry::DedupeWindow, settings::Settings};
 
@@ -8,7 +8,7 @@ use crate::input::Input;
 /// Operations of one run.
 const OPERATIONS_MAX: usize = 300;
 
-/// One case.
+/// Runs one fuzz case.
 pub(crate) fn play(data: &[u8]) {
     let mut input = Input(data);
     let (choice, bounds) = (input.byte(), input.byte());

@@ -1,16 +1,17 @@
-//! Counts instructions under valgrind, so that they are the same on each machine.
+//! Counts instructions under valgrind, so that results are reproducible across machines.
 
 use std::{fs, path::Path, process::Command};
 
 use crate::apt::apt_install;
 
-/// What is counted, in parts that end with the second function.
+/// The function to measure, and the marker function that delimits phases.
 const STEP: &str = "jindou_core::shard::Shard::step";
 const PART: &str = "*::costs::trace::counted";
-/// Each call of the C library counts as so many: its own instructions depend on its version.
+/// The fixed cost charged per C library call, whose real instruction count depends on the library
+/// version.
 const CALL_COST: u64 = 25;
 
-/// Whether the counts are of such a build and processor. The code takes other ways without AVX2 and AES.
+/// Whether this build and CPU match the baseline. Different code paths run without AVX2 and AES.
 pub(super) fn is_possible() -> bool {
     #[cfg(target_arch = "x86_64")]
     let is_known = is_x86_feature_detected!("avx2") && is_x86_feature_detected!("aes");
@@ -19,7 +20,7 @@ pub(super) fn is_possible() -> bool {
     cfg!(debug_assertions) && is_known
 }
 
-/// The instructions of each part that this test plays.
+/// Runs a test under callgrind and returns the instruction count of each phase.
 pub(super) fn count(test: &str, part_count: usize) -> Vec<u64> {
     let is_there = || Command::new("valgrind").arg("--version").output().is_ok();
     let is_installed = is_there() || apt_install(&["valgrind"]) && is_there();
@@ -43,7 +44,7 @@ pub(super) fn count(test: &str, part_count: usize) -> Vec<u64> {
     (1..=part_count).map(|part| cost(&read(part), &program)).collect()
 }
 
-/// What a profile says of the program itself, and of its calls into libraries.
+/// Sums a profile's instructions in the binary itself, plus a fixed cost per library call.
 fn cost(profile: &str, program: &Path) -> u64 {
     let (mut sum, mut is_ours, mut leaves) = (0, false, false);
     let mut lines = profile.lines();
@@ -56,7 +57,7 @@ fn cost(profile: &str, program: &Path) -> u64 {
             let count: u64 = call.split(' ').next().unwrap().parse().unwrap();
             sum += if is_ours && leaves { count * CALL_COST } else { 0 };
             leaves = false;
-            // What was called has lines of its own.
+            // Skip the inclusive cost: the callee has its own lines.
             lines.next();
         } else if is_ours && line.starts_with(|first: char| first.is_ascii_digit()) {
             sum += line.split(' ').nth(1).unwrap().parse::<u64>().unwrap();

@@ -1,6 +1,5 @@
-//! What an everyday trace costs, in instructions: `counts.txt` has those of each part, and no part
-//! becomes dearer unnoticed. A part that became cheaper is to be kept too, or what was won could be lost
-//! again.
+//! Instruction-count regression test for a typical workload. `counts.txt` holds the baseline of
+//! each phase. Improvements must be recorded too, or they could be lost unnoticed.
 
 mod callgrind;
 mod trace;
@@ -8,10 +7,10 @@ mod trace;
 use std::{env, fmt::Write, fs};
 
 const COUNTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/shard/costs/counts.txt");
-/// By so many percent a part may change.
+/// The tolerated change per phase, in percent.
 const CHANGE_MAX: u64 = 5;
 
-/// What [`the_trace_costs_what_it_did`] counts.
+/// The workload measured by [`instruction_counts_match_baseline`].
 #[test]
 fn everyday_trace() {
     trace::play();

@@ -1,4 +1,4 @@
-//! An everyday trace through the rules and codecs, the same in each run.
+//! A deterministic, typical workload that exercises the shard logic and codecs.
 
 use jindou_core::{
     entry::FORMAT,
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::world::{Client, World};
 
-/// The parts that are counted, in their order.
+/// The measured phases, in order.
 pub(super) const PARTS: [&str; 6] = [
     "log-ins with key agreement",
     "person sends one at a time",
@@ -24,13 +24,13 @@ pub(super) const PARTS: [&str; 6] = [
 const PEOPLE: usize = 16;
 const MEMBERS: usize = 200;
 
-/// What the shard does meanwhile is counted: callgrind knows this function by its name.
+/// Marks a measured phase. Callgrind finds this function by name.
 #[inline(never)]
 pub(super) fn counted(part: &mut dyn FnMut()) {
     part();
 }
 
-/// Plays all parts. What prepares them is not counted.
+/// Runs all phases. Setup is not measured.
 pub(super) fn play() {
     let mut world = World::new(1);
     world.write_format(FORMAT);
@@ -40,7 +40,7 @@ pub(super) fn play() {
         people.extend(names[..PEOPLE].iter().map(|uid| Person::connect(&mut world, uid)));
     });
 
-    // A first message makes conversations, which later ones find.
+    // Warm up: the first message creates the conversations.
     let everybody: Vec<usize> = (0..PEOPLE).collect();
     chat(&mut world, &people, &everybody, 0);
     counted(&mut || {
@@ -77,7 +77,7 @@ pub(super) fn play() {
     });
 }
 
-/// Each of them writes to its neighbour in the same turn, and all acknowledge what they get in another.
+/// Each sender messages its neighbour in one turn, and all recipients acknowledge in the next.
 fn chat(world: &mut World, people: &[Person], senders: &[usize], turn: u32) {
     for sender in senders {
         people[*sender].send(world, &format!("user-{}", sender ^ 1), 1, turn);
@@ -89,7 +89,7 @@ fn chat(world: &mut World, people: &[Person], senders: &[usize], turn: u32) {
     world.run();
 }
 
-/// A client that speaks binary frames over TCP.
+/// A client that uses the binary protocol over TCP.
 struct Person {
     client: Client,
     cipher: Cipher,
@@ -134,7 +134,7 @@ impl Person {
         say(world, self.client, &[Frame::Send(send)]);
     }
 
-    /// Acknowledges the RECVs that came, and tells how many.
+    /// Acknowledges all received RECVs and returns their number.
     fn acknowledge(&self, world: &mut World) -> usize {
         let (bytes, mut acks, mut at) = (world.heard_bytes(self.client), Vec::new(), 0);
         while let Some((frame, size)) = decode(&bytes[at..], VERSION_LATEST).unwrap() {

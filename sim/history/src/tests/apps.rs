@@ -1,4 +1,4 @@
-//! What apps and back ends count on beside the promises.
+//! Checks of application-level behaviour: conversations, streams, webhooks and logouts.
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn g4_other_words_under_a_used_number_are_another_message() {
     assert_eq!(swallowed, ["G1"]);
 }
 
-/// Bob says that he has read up to this message, or deletes up to it, after all were there; then he sees this.
+/// After all messages are stored, Bob marks read or deletes up to `seen`, then observes `state`.
 fn after(seen: Option<u32>, deletes: bool, state: Option<Counts>) -> Vec<&'static str> {
     rules(clustered(), move |h| {
         let (channel, uid) = (CHANNEL.to_owned(), "bob".to_owned());
@@ -84,7 +84,7 @@ fn delta(word: &str, tries: u32) -> Append {
     event(Words::Delta(word.to_owned()), tries)
 }
 
-/// Whether this may be the text of a stream of these events.
+/// Whether `text` is a valid result of these events.
 fn reads(appends: &[Append], ids_differ: bool, text: &str) -> bool {
     let mut appends = appends.to_vec();
     appends.insert(0, event(Words::Open, 1));
@@ -108,7 +108,7 @@ fn a_word_that_was_sent_again_may_stand_twice_unless_ids_tell() {
     let all = [delta("a", 1), delta("b", 2), delta("c", 1)];
     assert!(reads(&all, false, "a b b c") && reads(&all, false, "a b c"));
     assert!(!reads(&all, true, "a b b c") && reads(&all, true, "a b c"));
-    // The first try was on its way for longer than the next word.
+    // The first attempt arrived after the next delta.
     assert!(reads(&all, true, "a b c b"));
     assert!(!reads(&all, true, "a b c b b"));
 }
@@ -152,7 +152,7 @@ fn who_stays_after_being_logged_out_is_found() {
     };
     assert_eq!(logged_out(40 * S, Some(40 * S + 1)), ["logout"]);
     assert!(logged_out(40 * S, None).is_empty());
-    // Before he came; while a node was away.
+    // Before he connected, and while a node was down.
     assert!(logged_out(13, Some(40 * S)).is_empty() && logged_out(15 * S, Some(16 * S)).is_empty());
 }
 

@@ -1,4 +1,4 @@
-//! The files of write-ahead logs, beside the log database: `log.0.wal`, `log.1.wal` …
+//! WAL files, stored next to the log database: `log.0.wal`, `log.1.wal` …
 
 use std::{
     collections::BTreeMap,
@@ -23,16 +23,17 @@ use crate::{
     keyspace::log_meta::WalRow,
 };
 
-/// How long a file is: under load a single node purges most entries before it is full.
+/// Large enough that a loaded single node purges most entries before the file fills.
 pub(super) const FILE_SIZE: u64 = 16 << 20;
-/// How much is checked or filled at once.
+/// Bytes checked or filled per step.
 const CHUNK_SIZE: usize = 256 << 10;
 
 fn path_of(database: &Path, number: u16) -> PathBuf {
     database.with_added_extension(format!("{number}.wal"))
 }
 
-/// Begins a file with a record of nothing, and makes it if it is not there. `None`: the file system takes no direct writes.
+/// Creates or reuses a file and writes an empty first record. Returns `None` if the file system
+/// lacks direct I/O.
 pub(super) fn begin(database: &Path, number: u16, head: Head) -> Result<Option<File>, OpenError> {
     let path = path_of(database, number);
     let begun = || -> io::Result<File> {
@@ -51,7 +52,8 @@ pub(super) fn begin(database: &Path, number: u16, head: Head) -> Result<Option<F
     }
 }
 
-/// Fills whatever is missing, unreadable or zero in a file that holds nothing needed. From then on a write allocates nothing.
+/// Fills missing, unreadable or zeroed ranges so that later writes allocate nothing. The file must
+/// hold no needed records.
 fn prepare(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(path)?;
     let filler = vec![FILLER; CHUNK_SIZE];
@@ -65,7 +67,7 @@ fn prepare(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), sync_dir)
 }
 
-/// Removes a file that nobody writes to any more.
+/// Removes an unused WAL file.
 pub(super) fn remove(database: &Path, number: u16) -> Result<(), OpenError> {
     let path = path_of(database, number);
     match fs::remove_file(&path) {
@@ -74,21 +76,21 @@ pub(super) fn remove(database: &Path, number: u16) -> Result<(), OpenError> {
     }
 }
 
-/// What no client can guess; never 0.
+/// A non-zero value that clients cannot guess.
 pub(super) fn salt() -> u64 {
     RandomState::new().hash_one(()) | 1
 }
 
-/// What the last process has left in a file.
+/// The contents recovered from a WAL file.
 pub(crate) struct Left {
-    /// What the database lacks, by number.
+    /// Appends after the checkpoint, by number.
     pub(super) appends: BTreeMap<u64, Append>,
-    /// How many records there ever were.
+    /// The lifetime record count.
     pub(super) records: u64,
 }
 
-/// Reads a file. One record is written at a time: what is missing is the last one, which nobody was told of, and anything
-/// else is damage. An unreadable block matters only where a needed record is, or may be.
+/// Reads and verifies a file. Only the last, unacknowledged record may be torn; any other gap is
+/// corruption. An unreadable block matters only where a needed record may be.
 pub(crate) fn read(database: &Path, number: u16, row: WalRow) -> Result<Left, OpenError> {
     if row.salt == 0 {
         return Ok(Left { appends: BTreeMap::new(), records: row.records });

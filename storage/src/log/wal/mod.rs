@@ -1,23 +1,24 @@
-//! Write-ahead logs: what the groups of a shard append becomes durable there, by one write of the shard's own.
+//! Per-shard write-ahead logs (WALs). A shard makes the appends of all its Raft groups durable with
+//! a single write.
 //!
 //! ```text
-//!          ┌─ the entries ─► log lane: in memory ─ what is not purged soon ─► log/
-//!  shard ──┤
-//!          └─ the same ─► log.0.wal: durable once this is written
+//!         ┌─► log thread: in memory ─ unless purged soon ─► log/
+//! shard ──┤
+//!         └─► log.0.wal: durable once written
 //! ```
 //!
-//! A file is a ring of blocks that were written before. On ext4 and XFS, overwriting them allocates nothing and costs one
-//! flush (docs/disks.md#file-systems). When a file fills up, the lane brings into the database what is left of its
-//! older half (`log/held.rs`). What the database lacks when a process dies, the next start brings in.
+//! Each file is a ring of pre-written blocks. On ext4 and XFS, overwriting them allocates nothing
+//! and costs one flush (docs/disks.md#file-systems). When a file fills up, the log thread
+//! checkpoints its older half into the database (`raft_log/wal_backlog.rs`). After a crash, startup
+//! replays the remainder.
 //!
-//! Three rules keep what was answered:
+//! Three invariants protect acknowledged entries:
 //!
-//! - One record is written at a time. So a file is whole but for the last one, which nobody was told of.
-//! - All appends of a group go to one file, in their order. The database has a beginning of them, up to which it knows each
-//!   group's entries, and the start brings in the rest.
-//! - Before the lane truncates a group, the database has taken over all that was appended before: it does not come back.
+//! - Records are written one at a time, so only the last, unacknowledged one can be torn.
+//! - A group's appends go to one file in order, and the database holds a prefix of them.
+//! - All earlier appends are checkpointed before a truncation, so replay cannot undo it.
 //!
-//! Whoever has a [`Wal`] does the writing, one write at a time: this crate knows no runtime.
+//! This crate has no async runtime, so the owner of a [`Wal`] performs the writes, one at a time.
 
 pub(crate) mod file;
 mod record;
@@ -51,25 +52,25 @@ use self::{
 use super::request::{Inlet, Request, lock};
 use crate::{alarm::Alarm, error::StorageError, keyspace::log_meta::WalRow};
 
-/// The largest append that a write-ahead log takes, as [`entries_size`](super::entries_size) counts. Larger ones are for
-/// [`LogStorage::append`](super::LogStorage::append).
+/// The largest append that a WAL accepts, measured by [`entries_size`](super::entries_size). Use
+/// [`LogStorage::append`](super::LogStorage::append) for larger ones.
 pub const WAL_APPEND_SIZE_MAX: usize = 1 << 20;
 
-/// How large a buffer may stay after a burst.
+/// Buffer capacity retained after a burst.
 const KEEP_SIZE_MAX: usize = 64 << 10;
 
-/// How often a cancelled or short write is repeated.
+/// Retry limit for cancelled or short writes.
 const RETRY_COUNT_MAX: u8 = 8;
 
-/// What lane and shard know of a write-ahead log.
+/// WAL state shared between its shard and the log thread.
 pub(super) struct Common {
     pub(super) number: u16,
     salt: u64,
-    /// How many records there ever were when it began.
+    /// The lifetime record count at startup.
     records: u64,
-    /// Up to this append nothing in the file is needed.
+    /// Appends up to this number may be overwritten.
     taken: AtomicU64,
-    /// How long writes took.
+    /// Write latencies.
     writes: Mutex<Durations>,
 }
 
@@ -86,7 +87,7 @@ impl Common {
         self.taken.store(taken, Ordering::Release);
     }
 
-    /// What the database says when nothing up to this append is needed.
+    /// The metadata row that records a checkpoint.
     pub(super) fn row(&self, taken: u64) -> WalRow {
         WalRow { salt: self.salt, taken, records: self.records }
     }
@@ -96,14 +97,14 @@ impl Common {
     }
 }
 
-/// What is to be written: a range of a buffer, which begins where direct writes may.
+/// A pending write: a buffer range aligned for direct I/O.
 #[derive(Debug)]
 pub struct WalWrite {
     pub buffer: Vec<u8>,
     pub range: Range<usize>,
-    /// Where in the file.
+    /// The file offset.
     pub place: u64,
-    /// Its last append.
+    /// The number of its last append.
     last: u64,
     begin: Instant,
     retry_count: u8,
@@ -128,7 +129,7 @@ impl WalWrite {
     }
 }
 
-/// A write-ahead log: see the module.
+/// A shard's write-ahead log. See the module documentation.
 pub struct Wal {
     common: Arc<Common>,
     ring: Ring,
@@ -138,10 +139,10 @@ pub struct Wal {
     /// The numbers of the last record and the last append.
     record: u64,
     last: u64,
-    /// What the next record holds, and the number of its first append.
+    /// The next record's body, and the number of its first append.
     gathered: Vec<u8>,
     first: u64,
-    /// Of the last write.
+    /// Reused between writes.
     buffer: Vec<u8>,
 }
 
@@ -150,7 +151,7 @@ impl Wal {
         Self {
             record: common.records,
             common,
-            // The record with which it began stands in the first block.
+            // The first block holds the initial empty record.
             ring: Ring::new(FILE_SIZE, BLOCK_SIZE as u64),
             zeros: ZeroBlocks::default(),
             lane,
@@ -162,14 +163,15 @@ impl Wal {
         }
     }
 
-    /// Whether so much waits, here or for the lane, that nothing should be appended now.
+    /// Whether appends should pause because this buffer or the log thread's queue is full.
     pub fn is_full(&self) -> bool {
         self.alarm.raised().is_none()
             && (self.gathered.len() >= WAL_APPEND_SIZE_MAX || self.lane.is_full())
     }
 
-    /// Appends entries of ascending index to a group, at most [`WAL_APPEND_SIZE_MAX`] bytes. They can be read at once, and
-    /// are durable when [`Self::written`] gives the number that this returns, or a higher one.
+    /// Appends at most [`WAL_APPEND_SIZE_MAX`] bytes of entries in index order, and returns the
+    /// append number. They are readable immediately, and durable once [`Self::complete_write`]
+    /// returns at least that number.
     pub fn append(&mut self, group: u16, entries: Vec<(u64, Bytes)>) -> u64 {
         self.last += 1;
         self.gathered = record::push(mem::take(&mut self.gathered), group, &entries);
@@ -177,16 +179,16 @@ impl Wal {
         self.last
     }
 
-    /// Whether nothing waits to be written.
+    /// Whether no appends are pending.
     pub fn is_empty(&self) -> bool {
         self.gathered.is_empty()
     }
 
-    /// What is to be written now. `None`: nothing is, or there is no room before the lane has taken over more, which it does
-    /// soon.
+    /// Prepares the next write. Returns `None` if nothing is pending, or if the ring is full until
+    /// the requested checkpoint completes.
     ///
     /// # Errors
-    /// A write or the lane has failed: nothing that waits becomes durable.
+    /// A write or the log thread has failed; pending appends will never be durable.
     pub fn next_write(&mut self) -> Result<Option<WalWrite>, StorageError> {
         if let Some(failure) = self.alarm.raised() {
             self.gathered.clear();
@@ -226,10 +228,10 @@ impl Wal {
         }))
     }
 
-    /// Takes what came of a write: everything up to the append of this number is durable.
+    /// Handles a write's result and returns the last durable append number.
     ///
     /// # Errors
-    /// It failed, or the lane has: nothing that was appended since may be acknowledged.
+    /// The write or the log thread failed; no further append may be acknowledged.
     pub fn written(
         &mut self,
         write: WalWrite,

@@ -1,16 +1,17 @@
-//! The records of a write-ahead log.
+//! The WAL record format.
 //!
 //! ```text
 //! record   salt u64 | number u64 | first u64 | size u32 | crc32 u32 | append … | trailer
 //! append   group u16 | count u32 | entry …
 //! entry    index u64 | size u32 | bytes
-//! trailer  count of non-zero blocks that follow u32 (`zeros.rs`) | crc32 u32 of salt, number, first and count
+//! trailer  count of following non-zero blocks u32 | crc32 u32 of salt, number, first, count
 //! ```
 //!
-//! Integers are big-endian. Records are numbered, and so are appends: `first` is the number of the record's first one.
-//! `size` is that of its appends, and the checksum that of all but itself. A record begins with a block, and zeros fill
-//! its last one. Where older ones were written over, a block may begin with what a client has sent: it does not know the
-//! salt, which each start draws. The trailer is optional: older builds write none, and take it for padding.
+//! Integers are big-endian. `first` is the number of the record's first append, `size` is the size
+//! of its appends, and the checksum covers the header and appends. Records are block-aligned and
+//! zero-padded. After the ring wraps, a block may start with stale client payload; the salt,
+//! generated at each startup, prevents it from passing as a record. The trailer (`zeroed_tail.rs`)
+//! is optional: older builds omit it and read it as padding.
 
 use std::ops::Range;
 
@@ -18,19 +19,19 @@ use bytes::Bytes;
 
 use crate::codec::{Cursor, Writer};
 
-/// The unit that disks write as a whole, or a multiple of it.
+/// A multiple of the disk's atomic write unit.
 pub(crate) const BLOCK_SIZE: usize = 4096;
 const HEAD_SIZE: usize = 32;
 const TRAILER_SIZE: usize = 8;
 
-/// Entries that a group has appended at once.
+/// The entries of one append request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Append {
     pub(crate) group: u16,
     pub(crate) entries: Vec<(u64, Bytes)>,
 }
 
-/// Adds an append to those that a record will hold.
+/// Adds an append to a record body.
 pub(super) fn push(appends: Vec<u8>, group: u16, entries: &[(u64, Bytes)]) -> Vec<u8> {
     let count = u32::try_from(entries.len()).unwrap_or(u32::MAX);
     let appends = Writer::over(appends).u16(group).u32(count);
@@ -41,12 +42,13 @@ pub(super) fn push(appends: Vec<u8>, group: u16, entries: &[(u64, Bytes)]) -> Ve
     entries.iter().fold(appends, add).done()
 }
 
-/// What a record with so many bytes of appends takes in the file.
+/// The padded size of a record with this body size.
 pub(super) fn size_in_file(appends: usize) -> usize {
     (HEAD_SIZE + appends + TRAILER_SIZE).next_multiple_of(BLOCK_SIZE)
 }
 
-/// Writes a record into an empty buffer, where direct writes may begin. Gives the place in the buffer, too.
+/// Encodes a record into an empty buffer, aligned for direct I/O. Returns the buffer and the
+/// record's range.
 pub(super) fn encode_aligned(
     head: Head,
     appends: &[u8],
@@ -61,7 +63,7 @@ pub(super) fn encode_aligned(
     (buffer, begin..end)
 }
 
-/// Writes a record behind what stands in `out`.
+/// Appends an encoded record to `out`.
 fn encode(head: Head, appends: &[u8], nonzero_count: u32, out: Vec<u8>) -> Vec<u8> {
     let Head { salt, number, first } = head;
     let end = out.len() + size_in_file(appends.len());
@@ -83,7 +85,7 @@ fn checksum(head: Head, size: u32, appends: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// What a record is.
+/// Identifies a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) salt: u64,
@@ -92,7 +94,7 @@ pub(crate) struct Head {
     pub(crate) first: u64,
 }
 
-/// A whole record of a file.
+/// An intact record.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) head: Head,
@@ -103,8 +105,8 @@ pub(crate) struct Record {
     pub(super) end: u64,
 }
 
-/// All whole records with this salt, as they stand in the file, and the highest number of any that begins there. Entries
-/// share the file's memory.
+/// Returns the intact records with this salt in file order, and the highest record number seen,
+/// including torn records. Entries share `file`'s memory.
 pub(crate) fn records(file: &Bytes, salt: u64) -> (Vec<Record>, u64) {
     let mut records = Vec::new();
     let mut last = 0;
@@ -118,14 +120,14 @@ pub(crate) fn records(file: &Bytes, salt: u64) -> (Vec<Record>, u64) {
     (records, last)
 }
 
-/// The number of the record that begins here, whole or not.
+/// The number of the record that starts here, even if it is torn.
 fn begun(part: &[u8], salt: u64) -> Option<u64> {
     let mut head = Cursor::new(part);
     head.u64().filter(|found| *found == salt)?;
     head.u64()
 }
 
-/// The size in the file of the record that starts here, whole or not, if it is the one after `previous`.
+/// The padded size of the possibly torn record that starts here, if it follows `previous`.
 pub(super) fn size_of_successor(part: &[u8], previous: Head) -> Option<u64> {
     let mut head = Cursor::new(part);
     let (salt, number, _, size) = (head.u64()?, head.u64()?, head.u64()?, head.u32()?);
@@ -133,7 +135,7 @@ pub(super) fn size_of_successor(part: &[u8], previous: Head) -> Option<u64> {
     is_next.then(|| size_in_file(size as usize) as u64)
 }
 
-/// The record with which a part of the file begins, and its size.
+/// Decodes the record at the start of `part` and returns it with its size.
 fn decode(file: &Bytes, part: &[u8], salt: u64) -> Option<(Record, usize)> {
     let mut rest = Cursor::new(part);
     let head = Head { salt: rest.u64()?, number: rest.u64()?, first: rest.u64()? };

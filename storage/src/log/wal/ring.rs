@@ -1,32 +1,32 @@
-//! Where the records of a write-ahead log go: round a file, and over nothing that is still needed.
+//! Allocates WAL space as a ring buffer, never overwriting records after the checkpoint.
 
 use std::collections::VecDeque;
 
-/// Places are counted since the start, and grow with each lap.
+/// Offsets are logical: they keep growing when the file wraps.
 pub(super) struct Ring {
     size: u64,
     /// Where the last record ends.
     end: u64,
-    /// What is still needed, oldest first: the last append of a record, and where it begins.
+    /// The last append number and start offset of each live record, oldest first.
     needed: VecDeque<(u64, u64)>,
-    /// The last record found no room.
+    /// The last allocation failed.
     is_full: bool,
-    /// Up to where room was asked for.
+    /// The last requested checkpoint.
     asked: u64,
 }
 
 impl Ring {
-    /// One of which the beginning is written.
+    /// Creates a ring whose first `end` bytes are already written.
     pub(super) fn new(size: u64, end: u64) -> Self {
         Self { size, end, needed: VecDeque::new(), is_full: false, asked: 0 }
     }
 
-    /// Gives a record its place in the file. `None`: there is no room as long as no more than `taken` was taken over.
+    /// Returns the file offset for a record, or `None` if the checkpoint must advance first.
     pub(super) fn place(&mut self, size: u64, last: u64, taken: u64) -> Option<u64> {
         while self.needed.front().is_some_and(|(last, _)| *last <= taken) {
             self.needed.pop_front();
         }
-        // A record does not go round the end of the file.
+        // Records do not wrap around the end of the file.
         let left = self.size - self.end % self.size;
         let begin = if size > left { self.end + left } else { self.end };
         let free_from = self.needed.front().map_or(begin, |(_, begin)| *begin);
@@ -39,11 +39,11 @@ impl Ring {
         Some(begin % self.size)
     }
 
-    /// Once three quarters are needed: up to which append not to need them any more, which is the older half. It is asked for
-    /// again when that is done.
+    /// Once the ring is 75% full, returns the checkpoint that frees its older half. Only one
+    /// request is outstanding at a time.
     pub(super) fn wanted(&mut self) -> Option<u64> {
         let (last, begin) = self.needed.front()?;
-        // What was asked for is still to come.
+        // The previous request is still pending.
         if *last <= self.asked {
             return None;
         }
@@ -72,7 +72,7 @@ mod tests {
         ) {
             let mut ring = Ring::new(100, 0);
             let mut taken = 0;
-            // What each byte of the file belongs to.
+            // The append that owns each byte.
             let mut file = [0; 100];
             for (last, (size, more)) in (1..).zip(records) {
                 taken = (taken + more).min(last - 1);

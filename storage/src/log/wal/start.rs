@@ -1,4 +1,4 @@
-//! What a start does with write-ahead logs: it brings in what the last process has left, and begins them anew.
+//! WAL handling at startup: replays the previous process's records, then resets the files.
 
 use std::{fs::File, path::Path, sync::Arc};
 
@@ -9,10 +9,10 @@ use super::{
 };
 use crate::{error::OpenError, keyspace::log_meta::WalRow, log::store::LogStore};
 
-/// A write-ahead log that nobody writes to yet.
+/// An initialized WAL that no shard has claimed.
 type Begun = (File, Arc<Common>);
 
-/// Brings into the database what was appended before the last process died, and not taken over.
+/// Replays appends after the checkpoint into the log database.
 pub(in crate::log) fn recover(store: &mut LogStore, path: &Path) -> Result<(), OpenError> {
     let failed = |e| OpenError::of(path, e);
     for (number, row) in store.wals().map_err(|e| OpenError::found(path, e))? {
@@ -23,7 +23,7 @@ pub(in crate::log) fn recover(store: &mut LogStore, path: &Path) -> Result<(), O
         let mut batch = store.batch().map_err(failed)?;
         for (taken, Append { group, entries }) in appends {
             for (index, entry) in entries {
-                // Whatever was truncated was brought in before, so what is here is the same.
+                // Truncation forces a checkpoint, so a stored entry with this index is identical.
                 if !store.knows(group, index) {
                     batch.append(group, index, &entry);
                 }
@@ -40,8 +40,8 @@ pub(in crate::log) fn recover(store: &mut LogStore, path: &Path) -> Result<(), O
     Ok(())
 }
 
-/// Begins so many write-ahead logs, as far as the file system can do it. Each begins with a record of nothing, so that a
-/// file without any is damage. Also gives how many records there ever were, in all of them.
+/// Initializes `count` WALs if the file system supports them. Each starts with an empty record, so
+/// a file without records is corrupt. Also returns the lifetime record count of all WALs.
 pub(in crate::log) fn begin(
     store: &mut LogStore,
     path: &Path,

@@ -1,9 +1,10 @@
-//! Detects records that were replaced by zeros at the end of a write-ahead log.
+//! Detects a write-ahead log whose last records were replaced by zeros.
 //!
-//! The file is filled with non-zero bytes before use, so a block starts with a zero sector only where a payload put one.
-//! The writer tracks those blocks, and each record's trailer says how many of the blocks after it are not among them. The
-//! first sector of a record is never zero, and a torn write leaves each sector old or new. So if the next record could
-//! start in one of these blocks and the block starts with zeros, the disk has lost data.
+//! The file is pre-filled with non-zero bytes, so a block starts with a zero sector only where a
+//! payload put one. The writer tracks those blocks, and each record's trailer counts the non-zero
+//! blocks that follow it. A record's first sector is never zero, and a torn write leaves each
+//! sector either old or new. So if the next record could start in a counted block that now starts
+//! with zeros, the disk has lost data.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use super::{
     record::{self, BLOCK_SIZE, Record},
 };
 
-/// What unused blocks are filled with.
+/// The fill byte of unused blocks.
 pub(super) const FILLER: u8 = 0xff;
 const SECTOR_SIZE: usize = 512;
 const BLOCK: u64 = BLOCK_SIZE as u64;

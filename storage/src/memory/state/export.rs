@@ -1,4 +1,4 @@
-//! All rows of a slot as they would be stored: for snapshots, digests and searches.
+//! Encodes a Raft group's in-memory rows for snapshots, hashes and scans.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::{
 };
 
 impl Slot {
-    /// Every row as it would be stored, in the order of tables and keys.
+    /// All encoded rows, ordered by table and key.
     fn raw_rows(&self, slot: SlotId) -> Result<Vec<RawRow>, StorageError> {
         let messages = self.messages.values().flat_map(BTreeMap::values);
         let rows = messages
@@ -140,7 +140,7 @@ impl Slot {
     }
 }
 
-/// The rows of a slot as they would be stored.
+/// A Raft group's encoded rows.
 struct RawRows(BTreeMap<(Table, Vec<u8>), Vec<u8>>);
 
 impl Source for RawRows {

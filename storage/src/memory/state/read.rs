@@ -1,4 +1,4 @@
-//! What a slot answers to a shard.
+//! Serves reads from a Raft group's in-memory rows.
 
 use std::collections::BTreeMap;
 
@@ -94,7 +94,7 @@ impl Slot {
         }
     }
 
-    /// Where a user's devices stand, in the order of the keys on disk.
+    /// A user's device cursors, in on-disk key order.
     fn command_positions(&self, uid: &Name) -> Vec<(Name, ChannelId, CommandPosition)> {
         let all = self.command_positions.get(uid).into_iter().flatten();
         let mut positions: Vec<_> = all

@@ -1,4 +1,4 @@
-//! The rows of one slot.
+//! The in-memory rows of one Raft group.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -32,7 +32,7 @@ pub(super) struct Slot {
     pub(super) outbox: BTreeMap<(SlotId, u64), Bytes>,
     pub(super) received: BTreeMap<SlotId, u64>,
     pub(super) cluster: BTreeMap<String, Bytes>,
-    /// By stream, and by a piece's own key.
+    /// Keyed by stream, then by encoded part key.
     pub(super) streams: BTreeMap<StreamKey, BTreeMap<Vec<u8>, StreamPart>>,
     pub(super) dated: Vec<(Dated, i64)>,
     pub(super) notices: BTreeMap<u64, NoticeRow>,
@@ -86,7 +86,7 @@ impl Slot {
             }
             Row::Membership(membership) => self.membership = Some(membership),
             Row::Stream { stream, part } => {
-                // A stream whose key has no bytes is refused where rows become bytes.
+                // Keys that cannot be encoded are rejected when rows are serialized.
                 if let Ok(key) = keyspace::stream::key(SlotId(0), &stream, &part) {
                     self.streams.entry(stream).or_default().insert(key, part);
                 }

@@ -1,5 +1,5 @@
-//! Messages, and the seqs that their senders have sent, by channel. They are most of all rows, so a commit sorts channels
-//! instead of rows, and makes keys only for what it writes.
+//! Groups pending `message` and `sent` rows by channel. They make up most rows, so a commit sorts
+//! channels instead of rows and builds keys only for the rows it writes.
 
 use std::ops::Range;
 
@@ -17,11 +17,11 @@ use crate::{
     keyspace::{Table, message, run, sent},
 };
 
-/// What an entry adds to histories.
+/// One entry's `message` and `sent` rows.
 pub(super) struct Appended {
-    /// The values of its messages.
+    /// The concatenated message values.
     values: Vec<u8>,
-    /// In the order of writing.
+    /// In write order.
     items: Vec<NewRow>,
 }
 
@@ -32,7 +32,7 @@ struct NewRow {
 }
 
 enum Kind {
-    /// A message, whose value stands here.
+    /// A message's range in `values`.
     Message(Range<usize>),
     SentBy(Name),
 }
@@ -43,7 +43,7 @@ pub(super) fn messages_of(rows: &[Row]) -> impl Iterator<Item = &Message> {
 }
 
 impl Appended {
-    /// Those of the rows that are messages or sent seqs.
+    /// Extracts the `message` and `sent` rows.
     pub(super) fn new(rows: &[Row]) -> Self {
         let mut values = Writer::with_capacity(messages_of(rows).map(message::room_for).sum());
         let mut items = Vec::with_capacity(rows.len());
@@ -61,31 +61,31 @@ impl Appended {
         Self { values: values.done(), items }
     }
 
-    /// About how much its rows would take in memtables, each by itself.
+    /// Approximate memtable size if stored without runs.
     pub(super) fn size(&self) -> usize {
         let keys = self.items.iter().map(|item| message::key_size(&item.channel) + ROW_SIZE);
         self.values.len() + keys.sum::<usize>()
     }
 }
 
-/// What the entries of a commit add to histories.
+/// One commit's `message` and `sent` rows.
 #[derive(Default)]
 pub(super) struct Histories {
-    /// Of each entry.
+    /// One buffer per entry.
     values: Vec<Vec<u8>>,
     channels: Map<(SlotId, ChannelId), History>,
 }
 
-/// What they add to that of one channel, in the order of writing.
+/// One channel's pending rows, in write order.
 #[derive(Default)]
 struct History {
-    /// How the channel's keys begin, in both tables.
+    /// The channel's key prefix in both tables.
     prefix: Vec<u8>,
     messages: Vec<Gathered>,
     sent: Vec<(Name, u64)>,
 }
 
-/// A message, and where its value stands.
+/// A message's seq and the location of its value.
 struct Gathered {
     seq: u64,
     entry: usize,
@@ -93,7 +93,7 @@ struct Gathered {
 }
 
 impl Histories {
-    /// Takes an entry over. The ids of its channels come to stand in `owners`.
+    /// Adds an entry and records its channel IDs in `owners`.
     pub(super) fn add(
         &mut self,
         slot: SlotId,
@@ -138,7 +138,7 @@ impl Histories {
 }
 
 impl History {
-    /// Messages that follow each other become runs.
+    /// Packs consecutive messages into runs.
     fn write_messages(&mut self, values: &[Vec<u8>], changes: &mut Vec<Change>) {
         keep_last(&mut self.messages, |a, b| a.seq.cmp(&b.seq));
         let value_of = |Gathered { entry, value, .. }: &Gathered| {

@@ -24,7 +24,7 @@ fn at(index: u64) -> LogId {
     LogId { term: 1, node: 1, index }
 }
 
-/// A writer without its thread, its queue, and where answers come.
+/// A manually driven writer with its request and completion queues.
 struct Desk {
     writer: Writer,
     queue: flume::Sender<Request>,
@@ -53,7 +53,7 @@ impl Desk {
         self.queue.send(Request::Query(Query::Open, slot, done)).unwrap();
     }
 
-    /// The next slot that is found, and its position.
+    /// The next opened Raft group and its applied index.
     fn found(&self) -> (u64, u64) {
         loop {
             if let Completion::Response { token, result } = self.answers.recv().unwrap()
@@ -64,7 +64,7 @@ impl Desk {
         }
     }
 
-    /// Of what was asked the other slot is answered between two pieces of the replacement.
+    /// Checks that the other group is served between install steps.
     fn check_order(&mut self) {
         assert!(self.writer.turn());
         assert_eq!(self.found(), (OTHER.0.into(), 1));
@@ -90,7 +90,7 @@ fn only_the_slot_waits_whose_rows_are_replaced() {
     }
     desk.open_slot(OTHER);
     desk.check_order();
-    // A process that ends here has to go on with it at its next start.
+    // The install must resume after a restart here.
     drop(desk);
     let mut desk = Desk::open(dir.path());
     desk.open_slot(REPLACED);
@@ -109,7 +109,7 @@ fn rows_gather_on_until_a_read_asks_for_them() {
     let conversation = Some(Conversation::default());
     let channel = ChannelId::new("g", 2);
     desk.persist(OTHER, vec![Row::Conversation { uid: "ann".into(), channel, conversation }]);
-    // However slow the machine is.
+    // Independent of machine speed.
     desk.writer.commit_at = Some(Instant::now() + Duration::from_hours(1));
     for (uid, count, still_gather) in [("bob", 0, true), ("ann", 1, false)] {
         let read = Query::Read(Read::User(uid.into()));
@@ -129,7 +129,7 @@ fn rows_gather_on_until_a_read_asks_for_them() {
 fn rows_go_to_the_disk_ahead_of_their_sync_unless_the_lane_is_behind() {
     let dir = tempfile::tempdir().unwrap();
     let mut desk = Desk::open(dir.path());
-    // However slow the machine is.
+    // Independent of machine speed.
     desk.writer.sync_interval = Duration::from_hours(1);
     for (waiting, stays_dirty) in [(GATHER_SIZE_MAX, true), (0, false)] {
         desk.writer.inbox.size.store(waiting, Ordering::Relaxed);
@@ -142,12 +142,12 @@ fn rows_go_to_the_disk_ahead_of_their_sync_unless_the_lane_is_behind() {
     }
 }
 
-/// The log has them uncompressed, and forgets them at a sync.
+/// The log retains them uncompressed until a sync.
 #[test]
 fn compressed_runs_count_at_their_full_size_for_a_sync() {
     let dir = tempfile::tempdir().unwrap();
     let mut desk = Desk::open(dir.path());
-    // However slow the machine is.
+    // Independent of machine speed.
     desk.writer.sync_interval = Duration::from_hours(1);
     let (channel, value) = (ChannelId::new("g", 2), [&[1][..], &[0; 1_000]].concat());
     let row = |seq| Row::Message(message::decode(&channel, seq, &value).unwrap());
@@ -159,12 +159,12 @@ fn compressed_runs_count_at_their_full_size_for_a_sync() {
     assert!(store.unsynced_size() > 100_000, "{}", store.unsynced_size());
 }
 
-/// The names of this process's threads, and how nice they are.
+/// The name and nice value of each thread in this process.
 fn threads() -> Vec<(String, i32)> {
     let tasks = fs::read_dir("/proc/self/task").unwrap();
     let of = |task: fs::DirEntry| {
         let id = Pid::from_raw(task.file_name().to_str()?.parse().ok()?)?;
-        // Those of other tests may end meanwhile.
+        // Other tests' threads may exit concurrently.
         let name = fs::read_to_string(task.path().join("comm")).ok()?;
         Some((name.trim_end().to_owned(), getpriority_process(Some(id)).ok()?))
     };
@@ -176,7 +176,7 @@ fn the_threads_of_the_state_stand_back() {
     let dir = tempfile::tempdir().unwrap();
     let options = StateOptions::new(dir.path().join("state"), dir.path().join("install"));
     let lane = StateLane::open(&options, Arc::new(|e| panic!("{e}")), Arc::new(|_| {})).unwrap();
-    // From then on the lane and a reader have their names.
+    // After this, the state thread and one reader have set their names.
     wait(|done| lane.open_slot(OTHER, done)).unwrap();
     let (own, threads) = (getpriority_process(None).unwrap(), threads());
     let back = (own + NICENESS).min(19);

@@ -1,4 +1,4 @@
-//! Hints for finding messages stand in eras (`keyspace/lookup.rs`).
+//! Partitioning of the message index.
 
 use std::{collections::BTreeSet, ops::RangeInclusive, path::Path, sync::Arc};
 
@@ -19,7 +19,7 @@ use crate::{
 
 const NEIGHBOUR: SlotId = SlotId(SLOT.0 + 1);
 
-/// An era has 32 hints.
+/// Uses 32 entries per partition.
 fn lane(path: &Path) -> StateLane {
     gathering(path, 1)
 }
@@ -46,7 +46,7 @@ fn all_are_found(lane: &StateLane, client: &Client, seqs: RangeInclusive<u64>) {
     }
 }
 
-/// The eras in which a slot has hints, and the seq of each hint, ascending.
+/// The partitions with entries for a Raft group, and those entries' sorted seqs.
 fn placed(path: &Path, slot: SlotId) -> (BTreeSet<u32>, Vec<u64>) {
     let database = fjall::Database::builder(path.join("state")).open().unwrap();
     let keyspace = database.keyspace(lookup::NAME, Default::default).unwrap();
@@ -61,7 +61,7 @@ fn placed(path: &Path, slot: SlotId) -> (BTreeSet<u32>, Vec<u64>) {
     (eras, seqs)
 }
 
-/// A message has two hints.
+/// Each message has two index entries.
 fn twice(seqs: RangeInclusive<u64>) -> Vec<u64> {
     seqs.flat_map(|seq| [seq; 2]).collect()
 }
@@ -80,7 +80,7 @@ fn messages_of_all_eras_are_found_and_a_start_goes_on_in_the_last() {
 #[test]
 fn hints_that_were_on_their_way_at_a_start_get_one_place_in_one_era() {
     let (dir, client) = (tempfile::tempdir().unwrap(), Client::new());
-    // 400 hints gather. Each commit of one message places 64 of them, and an era has 12,800.
+    // The buffer holds 400 entries and a partition 12,800. Each single-message commit merges 64.
     let many = |lane: &StateLane, seqs: RangeInclusive<u64>| {
         let (last, rows) = (*seqs.end(), seqs.map(|seq| Row::Message(message(seq, 5))).collect());
         lane.persist(persist(SLOT, last, rows), &client.sender);
@@ -90,7 +90,7 @@ fn hints_that_were_on_their_way_at_a_start_get_one_place_in_one_era() {
     let lane = gathering(dir.path(), 400);
     many(&lane, 1..=12_610);
     many(&lane, 12_611..=18_900);
-    // These are enough to end the second era, and are placed but in part.
+    // These would fill the second partition, but are only partly merged.
     many(&lane, 18_901..=19_099);
     store(&lane, &client, SLOT, 19_100..=19_101);
     drop(lane);

@@ -1,4 +1,4 @@
-//! The filter of owners hides no row, however the row came.
+//! The prefix filter has no false negatives, however a row was written.
 
 use std::{path::Path, sync::Arc};
 
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{MemoryState, StateStorage, keyspace::owner, tests::Client};
 
-/// Of rows that each owner has in a table: some have more than are passed when the filter is made.
+/// Rows per prefix and table. Some exceed the skip limit used when building the filter.
 const COUNTS: [u8; 7] = [1, 40, 2, 16, 17, 18, 1];
 
 fn name(number: usize) -> Name {
@@ -28,7 +28,7 @@ fn fill(state: &dyn StateStorage, client: &Client) {
         let (uid, channel) = (name(number), ChannelId::new(name(number), 2));
         for row in 1..=count {
             let other = name(row.into());
-            // With gaps, so that each has a row.
+            // Gaps prevent runs.
             let stored = Message::clone(&message(2 * u64::from(row), 5));
             let device = Device { level: 1, token: String::new(), times: Times::default() };
             all.extend([
@@ -51,7 +51,7 @@ fn fill(state: &dyn StateStorage, client: &Client) {
     state.persist(persist(SLOT, 1, all), &client.sender);
 }
 
-/// Every owner has its rows, and the next one, who is new, has none.
+/// Checks that each channel and user has its rows, and that an unknown one has none.
 fn check(state: &dyn StateStorage, client: &Client) {
     for (number, count) in COUNTS.into_iter().chain([0]).map(usize::from).enumerate() {
         state.read(SLOT, Read::Channel(ChannelId::new(name(number), 2)), client.done());
@@ -66,7 +66,7 @@ fn check(state: &dyn StateStorage, client: &Client) {
     }
 }
 
-/// Checks a lane, and the one that is opened after it.
+/// Checks before and after a restart.
 fn check_twice(path: &Path, client: &Client, prepare: impl FnOnce(&dyn StateStorage)) {
     let lane = small_lane(path);
     prepare(&lane);

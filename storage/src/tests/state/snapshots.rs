@@ -1,4 +1,4 @@
-//! The state of a slot goes to another replica in chunks.
+//! Snapshot export and installation.
 
 use bytes::Bytes;
 use jindou_core::{id::SlotId, row::Row};
@@ -45,7 +45,7 @@ pub(super) fn hash(state: &dyn StateStorage, client: &Client, slot: SlotId) -> u
     }
 }
 
-/// Many chunks, and a neighbour slot on either side that must stay as it is.
+/// Writes several chunks of data to a Raft group and its two neighbours.
 fn filled(state: &dyn StateStorage, client: &Client, seqs: std::ops::RangeInclusive<u64>) {
     for slot in [SlotId(6), SLOT, SlotId(8)] {
         for seq in seqs.clone() {
@@ -69,7 +69,7 @@ fn a_snapshot_is_one_moment_and_becomes_the_same_state_elsewhere() {
     let mut reader = snapshot(client.last().unwrap());
     assert_eq!(reader.applied, Some(at(60)));
     let expected = hash(&source, &client, SLOT);
-    // What comes later is not in it.
+    // Later writes are not in the snapshot.
     filled(&source, &client, 61..=70);
     filled(&target, &client, 1..=3);
     let neighbour = hash(&target, &client, SlotId(8));
@@ -154,7 +154,7 @@ fn chunks_never_asked_for_cost_nothing_when_dropped() {
     lane.install_begin(SLOT, client.done());
     client.last().unwrap();
     drop(lane);
-    // What was begun and never ended is gone at the next start.
+    // Startup deletes the unfinished install.
     drop(small_lane(dir.path()));
     let left = std::fs::read_dir(dir.path().join("install")).unwrap().count();
     assert_eq!(left, 0);

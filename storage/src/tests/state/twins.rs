@@ -1,4 +1,4 @@
-//! The lane and its twin in memory answer alike, whatever they are asked.
+//! Property tests comparing the on-disk state with the in-memory model.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,9 +32,9 @@ enum Op {
     Read(u16, Read),
     Open(u16),
     Hash(u16),
-    /// Keeps the chunks of a slot.
+    /// Saves a Raft group's snapshot.
     Save(u16),
-    /// Installs the chunks that were kept last.
+    /// Installs the last saved snapshot.
     Install,
     Sync,
     Settle,
@@ -57,7 +57,7 @@ fn any_op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Sends the same requests to both and compares every answer.
+/// Sends the same requests to both implementations and compares all responses.
 fn check(ops: Vec<Op>) {
     let dir = small_dir();
     let mut lane = Some(small_lane(dir.path()));
@@ -113,7 +113,7 @@ fn check(ops: Vec<Op>) {
             }
             Op::Sync => {
                 settle();
-                // What it reports depends on the syncs that the lane made by itself.
+                // The response depends on earlier automatic syncs, so it is not compared.
                 each(&|state, client| state.sync(client.done()));
                 let _ = clients.each_ref().map(Client::settle);
             }
@@ -150,7 +150,8 @@ fn positions_of_devices_come_in_one_order() {
     check(vec![Op::Persist(0, rows), Op::Read(0, Read::User("ann".into())), Op::Settle]);
 }
 
-/// Two channels that get their messages in order, so that runs form, end at every place, and are read from every place.
+/// Writes consecutive messages to two channels, so that runs and reads start and end at arbitrary
+/// seqs.
 fn any_chat() -> impl Strategy<Value = Vec<Op>> {
     let channel = || select(vec!["g", "h"]).prop_map(|id| ChannelId::new(id, 2));
     let (seq, count) = (|| prop_oneof![9 => 0u64..70, 1 => Just(u64::MAX)], || 1usize..30);

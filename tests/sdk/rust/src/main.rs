@@ -1,4 +1,4 @@
-//! The round trip of crate wukong-easy-sdk; see ../README.md.
+//! End-to-end test of the wukong-easy-sdk crate; see ../README.md.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const GROUP: ChannelType = ChannelType::Group;
 const DESKTOP: u8 = 2;
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A text with the seq that its SENDACK gave.
+/// A message's text and the seq from its SENDACK.
 type Sent = (String, u64);
 
 struct World {
@@ -73,7 +73,7 @@ impl World {
             .collect()
     }
 
-    /// Appends to the stream of a group; whose it is the node knows.
+    /// Appends an event to a stream in a group channel. The node looks up its sender.
     async fn append(&self, to: &Stream, id: &str, kind: &str, payload: Value) -> Result<Value> {
         let event = json!({"channel_id": to.group, "channel_type": 2, "client_msg_no": to.number,
             "event_id": id, "event_type": kind, "payload": payload});
@@ -89,7 +89,7 @@ impl World {
 
     fn user(&self, uid: &str, token: &str) -> Result<User> {
         let options = Options {
-            // Pings often, so that the answer's form is tried too.
+            // Ping often, to exercise the response format too.
             ping_interval: Duration::from_millis(500),
             reconnect_delay: Duration::from_millis(200),
             max_reconnect_delay: Duration::from_secs(2),
@@ -109,13 +109,13 @@ impl World {
     }
 }
 
-/// A message to which words are appended.
+/// A message to which deltas are appended.
 struct Stream {
     group: String,
     number: String,
 }
 
-/// A text as the payload of a message.
+/// Encodes a text message payload.
 fn content(text: &str) -> String {
     let payload = json!({"type": 1, "content": text}).to_string();
     base64::prelude::BASE64_STANDARD.encode(payload)
@@ -127,7 +127,7 @@ struct User {
 }
 
 impl User {
-    /// Waits for an event, passing over others.
+    /// Waits for a matching event, discarding others.
     async fn take(
         &mut self,
         what: &str,
@@ -293,7 +293,7 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// A back end streams an answer into the group.
+/// A backend streams a reply into the group channel.
 async fn stream(world: &World, group: &str, a: &mut User, b: &mut User) -> Result<()> {
     let to = Stream { group: group.to_owned(), number: format!("stream-{group}") };
     let anchor = json!({"header": {"red_dot": 1}, "is_stream": 1, "client_msg_no": to.number,
@@ -326,7 +326,7 @@ async fn stream(world: &World, group: &str, a: &mut User, b: &mut User) -> Resul
     Ok(())
 }
 
-/// Two devices of a user whose devices do not end each other.
+/// Two devices of one user that may be connected at the same time.
 async fn several_devices(world: &World, cat: &str, ann: &str, a: &mut User) -> Result<()> {
     let token =
         json!({"uid": cat, "token": format!("t-{cat}"), "device_flag": DESKTOP, "device_level": 0});

@@ -1,4 +1,4 @@
-//! What commands do to a channel's flags and lists, and to the conversations of those on them
+//! Applies changes to a channel's flags and lists, and to the conversations of the listed users
 //! (docs/messages.md#conversations).
 
 use super::{Gathered, outbox::change_elsewhere};
@@ -10,11 +10,11 @@ use crate::{
     shard::{context::Context, slot::Slots, store::Store},
 };
 
-/// A list, and what happens to it.
+/// A list and the operation on it.
 type Change = (List, ListChange);
 
 impl Slots {
-    /// The members or the deny list change: conversations follow for those who come or go.
+    /// Changes the member or deny list, and updates the conversations of added and removed users.
     pub(super) fn revise_list(
         &mut self,
         ctx: &Context,
@@ -41,7 +41,7 @@ impl Slots {
                 List::Deny => {
                     for uid in gone {
                         actions.push((uid.clone(), ConversationAction::Show));
-                        // The row went when the user was denied by the rules of before.
+                        // Before format 3, denying a user deleted the conversation.
                         if channel.has_recipient(&uid) {
                             actions.push((uid, ConversationAction::OpenIfAbsent { read_to }));
                         }
@@ -62,7 +62,7 @@ impl Slots {
         }
     }
 
-    /// A list changes. For members and deny lists these are the rules of before
+    /// Changes a list. For member and deny lists, this has the semantics that predate
     /// [`crate::entry::Command::ReviseList`].
     pub(super) fn change_list(
         &mut self,
@@ -93,7 +93,7 @@ impl Slots {
         }
     }
 
-    /// What was stored before the change is for those who belonged to the channel then.
+    /// Fixes the recipients of retained messages before the membership changes.
     fn settle_recent(
         &mut self,
         ctx: &Context,
@@ -109,7 +109,8 @@ impl Slots {
     }
 }
 
-/// Sets a channel's flags; `None`: it is to be there, with the flags that it has.
+/// Sets a channel's flags. `None` creates the channel if needed and leaves existing flags
+/// unchanged.
 pub(super) fn set_info(
     store: &mut Store,
     (channel, info): (ChannelId, Option<ChannelInfo>),
@@ -137,7 +138,7 @@ pub(super) fn disband(store: &mut Store, channel: &ChannelId, time_ms: i64, rows
     });
 }
 
-/// What [`Slots::change_list`] does to the conversations of the uids.
+/// The conversation update that [`Replicas::change_list`] makes for each uid.
 fn conversation_of_change(
     channel_kind: u8,
     (list, change): Change,

@@ -1,4 +1,4 @@
-//! What commands do to the cluster keys of group 0.
+//! Applies changes to the metadata group's cluster keys.
 
 use bytes::Bytes;
 
@@ -20,7 +20,7 @@ impl Slots {
         self.by_id.get(&slot).is_some_and(|state| state.cluster.contains_key(key))
     }
 
-    /// A key becomes a value; an empty one: it goes. Its row stays, empty.
+    /// Sets a key. An empty value deletes it but leaves an empty row.
     pub(super) fn write_cluster_key(
         &mut self,
         ctx: &mut Context,
@@ -64,7 +64,7 @@ impl Slots {
         outcome(succeeds)
     }
 
-    /// A list gets a value, in the place of the oldest if it is full.
+    /// Appends a value to a bounded list, overwriting the oldest if it is full.
     pub(super) fn append_cluster_key(
         &mut self,
         ctx: &mut Context,
@@ -83,7 +83,7 @@ impl Slots {
         self.write_cluster_key(ctx, slot, (next, number), rows);
     }
 
-    /// System accounts come or go.
+    /// Adds or removes system accounts.
     pub(super) fn change_systems(
         &mut self,
         ctx: &mut Context,

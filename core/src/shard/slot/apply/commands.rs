@@ -1,4 +1,5 @@
-//! What each command does to the state of its slot: a line or two per command, the rest by resource.
+//! Dispatches each command to its apply logic. Anything longer than a few lines is in the
+//! resource's own module.
 
 use super::{
     Gathered, Place,

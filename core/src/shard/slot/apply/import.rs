@@ -1,4 +1,4 @@
-//! What an import does to the state of a slot (see [`crate::import`]).
+//! Applies import commands (see [`crate::import`]).
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::{
     shard::{context::Context, slot::Outcome, store::Store},
 };
 
-/// Writes a piece of an import.
+/// Applies one chunk of an import.
 pub(super) fn apply_import(
     ctx: &mut Context,
     store: &mut Store,
@@ -47,8 +47,8 @@ pub(super) fn apply_import(
     Outcome::Done
 }
 
-/// Takes the messages that come next, and tells the channel's last seq (G2: none is skipped,
-/// none given twice).
+/// Appends the messages that continue the channel's sequence, and replies with its last seq. No seq
+/// is skipped or assigned twice (G2).
 fn import_messages(
     ctx: &mut Context,
     store: &mut Store,

@@ -1,20 +1,21 @@
-//! Entries that change many users take turns with everything else: 10,000 new members are 64 entries, committed at once.
+//! Spreads entries that change many users over several turns. Adding 10,000 members can commit 64
+//! such entries at once.
 
 use std::collections::VecDeque;
 
 use crate::{entry::Command, id::SlotId, shard::slot::Slots};
 
-/// When the entries of a step have changed so many users, the next that changes many waits for a later step.
+/// Once a turn has changed this many users, further large entries are deferred.
 const CHANGES_PER_STEP_MAX: usize = 16;
 
-/// An entry that changes no more users never waits.
+/// An entry that changes at most this many users is never deferred.
 const FEW: usize = 2;
 
-/// Slots whose next entry is ready, and waits for a later step.
+/// Raft groups whose next entry is ready but deferred to a later turn.
 #[derive(Debug, Default)]
 pub(in crate::shard::slot) struct LaterEntries {
     slots: VecDeque<SlotId>,
-    /// How many users may still be changed in this step.
+    /// The remaining budget of user changes in this turn.
     changes_left: usize,
 }
 
@@ -23,7 +24,8 @@ impl LaterEntries {
         !self.slots.is_empty()
     }
 
-    /// Whether an entry has to wait for a later step. One with a message doesn't: its sender waits.
+    /// Defers an entry if the budget is used up, and returns whether it did. Entries with messages
+    /// are never deferred, because a sender is waiting.
     pub(super) fn postpone(&mut self, slot: SlotId, commands: &[Command]) -> bool {
         let count: usize = commands.iter().map(changes_count).sum();
         let is_message =
@@ -37,7 +39,7 @@ impl LaterEntries {
         must_wait
     }
 
-    /// Another entry stands behind the one that waits: its slot is the next.
+    /// Moves a Raft group to the front, because another entry is queued behind its deferred one.
     pub(super) fn hurry(&mut self, slot: SlotId) {
         if let Some(place) = self.slots.iter().position(|waiting| *waiting == slot) {
             self.slots.remove(place);
@@ -47,19 +49,19 @@ impl LaterEntries {
 }
 
 impl Slots {
-    /// A step begins: entries may change many users again.
+    /// Resets the budget at the start of a turn.
     pub(crate) fn begin_step(&mut self) {
         self.later_entries.changes_left = CHANGES_PER_STEP_MAX;
     }
 
-    /// A slot whose entry has waited for this step.
+    /// The next Raft group with a deferred entry, while budget remains.
     pub(crate) fn next_postponed(&mut self) -> Option<SlotId> {
         let later = &mut self.later_entries;
         if later.changes_left == 0 { None } else { later.slots.pop_front() }
     }
 }
 
-/// How many users a command changes, if that can be many.
+/// The number of users that a bulk command changes; 0 for other commands.
 fn changes_count(command: &Command) -> usize {
     if let Command::FromOutbox { changes, .. } = command {
         changes.len()

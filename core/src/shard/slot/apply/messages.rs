@@ -1,4 +1,4 @@
-//! A message gets its seq, unless its sender has sent it before (G2, G4).
+//! Applies messages: deduplicates each one and assigns its seq (G2, G4).
 
 use std::sync::Arc;
 
@@ -21,12 +21,12 @@ use crate::{
     trace::{Action, Step},
 };
 
-/// A message, the recipients that came with it, and who waits for it.
+/// A message, its explicit recipients and its waiter.
 type Sent<'a> = (NewMessage, Option<Vec<Name>>, &'a Waiter);
 
 impl Slots {
-    /// Prefetches the messages of an entry, and their places among the remembered sends. Gives the digest of each command that is a
-    /// message.
+    /// Prefetches an entry's messages and their deduplication buckets. Returns the digest of each
+    /// command that is a message.
     pub(super) fn prepare_messages(&self, slot: SlotId, batch: &Batch) -> Vec<Option<u128>> {
         for new in batch.commands.iter().filter_map(message_of) {
             [&new.channel.id, &new.from, &new.client_msg_no].into_iter().for_each(prefetch::shared);
@@ -64,7 +64,7 @@ impl Slots {
         let first = first.or_else(|| state.dedupe.find(original?));
         if let Some((message_id, seq)) = first {
             ctx.vars.deduplicated += 1;
-            // The first message of a channel opens conversations.
+            // A channel's first message creates conversations, so its duplicate waits for them too.
             if seq == 1 {
                 self.await_outbox(slot, gathered);
             }
@@ -81,7 +81,7 @@ impl Slots {
         let seq = channel.last_seq;
         let (tells, opens) = (new.flags & tell::ALL, new.opens_conversations);
         let is_plain = new.flags & flag::BY_CONTENT == 0;
-        // All messages of a channel share its id.
+        // All messages of a channel share one allocation of its ID.
         let new = NewMessage { channel: channel.id.clone(), ..new };
         let message: SharedMessage = Arc::new(stored(new, seq, time_ms));
         if tells != 0 {
@@ -140,19 +140,21 @@ fn message_of(command: &Command) -> Option<&NewMessage> {
     }
 }
 
-/// Under what a message is remembered.
+/// A message's deduplication digest.
 fn digest_of(new: &NewMessage) -> u128 {
-    // Without a client number the message id tells a repetition: it is drawn where the send is kept, once.
+    // Without a client message number, the message ID identifies a duplicate: the originating shard
+    // generates it once.
     if new.client_msg_no.is_empty() {
         return dedupe::digest_of_id(&new.channel, new.id);
     }
     digest_by_number(new, new.flags & flag::BY_CONTENT != 0)
 }
 
-/// Under what else it may be found. `has_plain`: some may be remembered by their client number alone.
+/// The alternative digest under which a duplicate may be recorded. `has_plain`: the window may
+/// contain digests without a payload.
 fn other_digest_of(new: &NewMessage, has_plain: bool) -> Option<u128> {
-    // Those of before the format rose are remembered by their number alone, and a leader that has not
-    // heard of it yet goes on so.
+    // Digests from before the format upgrade omit the payload, and a leader that has not seen the
+    // upgrade still writes them.
     let is_plain = new.flags & flag::BY_CONTENT == 0;
     let may_differ = !new.client_msg_no.is_empty() && (is_plain || has_plain);
     may_differ.then(|| digest_by_number(new, is_plain))
@@ -181,7 +183,8 @@ fn stored(new: NewMessage, seq: u64, time_ms: i64) -> Message {
     }
 }
 
-/// The rows of a message. Of several in a row from one sender to one channel, only the last seq is written as sent.
+/// Emits a message's rows. For consecutive messages from one sender to one channel, only the last
+/// `Row::Sent` is written.
 fn push_rows(message: &SharedMessage, rows: &mut Vec<Row>) {
     let Message { channel, from, seq, .. } = &**message;
     rows.pop_if(
@@ -191,16 +194,16 @@ fn push_rows(message: &SharedMessage, rows: &mut Vec<Row>) {
     rows.push(Row::Sent { channel: channel.clone(), uid: from.clone(), seq: *seq });
 }
 
-/// Who gets a conversation by a message.
+/// The users for whom a message creates a conversation.
 fn opened_by(message: &Message, base: Option<ChannelId>, channel: &Channel) -> Vec<Name> {
     let mut opened = match (base, message.seq) {
-        // Everybody else has a row by now (`channel/cursors.rs`).
+        // All other recipients already have a cursor (`channel/command_cursors.rs`).
         (Some(base), _) if !is_pair(base.kind) => vec![message.from.clone()],
         (Some(base), 1) => pair_of(&base.id),
         (None, 1) => channel.recipients(),
         _ => Vec::new(),
     };
-    // In memory their order depends on when the channel was loaded (G16).
+    // Sort for determinism: the cached order depends on when the channel was loaded (G16).
     opened.sort_unstable();
     opened
 }
@@ -209,7 +212,7 @@ fn opened_by(message: &Message, base: Option<ChannelId>, channel: &Channel) -> V
 mod tests {
     use super::*;
 
-    /// Unread counts rest on it: what one has sent oneself is read.
+    /// Unread counts depend on this, because a user's own messages count as read.
     #[test]
     fn each_sender_keeps_its_last_seq_in_each_channel() {
         let mut rows = Vec::new();

@@ -1,8 +1,8 @@
-//! Apply: committed entries become state, in order, on every replica alike.
+//! Applies committed entries in order, identically on every replica.
 //!
-//! What an entry needs in memory is loaded first (ARCHITECTURE.md#across-slots); the entries of a slot wait for
-//! it in order, other slots go on. Nothing here looks at a clock, a setting that differs between
-//! nodes, or another slot.
+//! The rows that an entry needs are loaded first (ARCHITECTURE.md#across-slots). Later entries of
+//! its Raft group wait meanwhile; other groups continue. The resulting state never depends on a
+//! clock, a node-specific setting or another Raft group.
 
 mod channels;
 mod cluster_keys;
@@ -41,7 +41,7 @@ use crate::{
 /// An entry that is applied within this time of its proposal counts as prompt.
 const PROMPT_MS: u64 = 500;
 
-/// What applying one entry has gathered.
+/// The output accumulated while applying one entry.
 #[derive(Default)]
 struct Gathered {
     rows: Vec<Row>,
@@ -50,34 +50,34 @@ struct Gathered {
     answers: Vec<(Waiter, Outcome)>,
     held: Vec<(Waiter, Outcome)>,
     held_channels: Vec<ChannelId>,
-    /// Whether some of those held wait for sessions, too.
+    /// Whether some held results also wait for session updates.
     awaits_sessions: bool,
-    /// Answers that wait for sessions only.
+    /// Results that wait only for session updates.
     held_for_sessions: Vec<(Waiter, Outcome)>,
-    /// Slots that have yet to hear of messages that were sent again.
+    /// Raft groups with unconfirmed outbox rows that a duplicate must wait for.
     unsettled: Vec<SlotId>,
     /// Streams that have changed.
     streams: Vec<StreamKey>,
     notices: Vec<NewNotice>,
-    /// So many of the next commands have taken effect before.
+    /// The number of following commands to skip as duplicates.
     repeated: u32,
-    /// Under what the next message is remembered, if that was worked out ahead.
+    /// The next message's deduplication digest, if precomputed.
     digest: Option<u128>,
-    /// Under what the next message is remembered, too: a hook has changed it.
+    /// The next message's digest before a hook changed it. It is recorded as well.
     original: Option<u128>,
-    /// What sessions must know before the callers are answered.
+    /// Updates that sessions must receive before the callers are answered.
     news: News,
 }
 
 struct Delivery {
     message: SharedMessage,
-    /// The members when it is applied: the next command may change them. `None`: those of a command's base
-    /// channel.
+    /// The members at apply time, since the next command may change them. `None`: those of a
+    /// command message's base channel.
     recipients: Option<Plan>,
     except: Except,
 }
 
-/// Where an entry stands, and when it was proposed.
+/// An entry's log position and proposal time.
 #[derive(Clone, Copy)]
 struct Place {
     slot: SlotId,
@@ -86,10 +86,10 @@ struct Place {
 }
 
 impl Gathered {
-    /// For an entry of so many messages.
+    /// Preallocates for an entry with this many messages.
     fn with_room_for(messages: usize) -> Self {
         Self {
-            // Two for each, and two of the window of remembered sends.
+            // Two rows per message, and two for the deduplication window.
             rows: Vec::with_capacity(2 * messages + 2),
             deliveries: Vec::with_capacity(messages),
             answers: Vec::with_capacity(messages),
@@ -97,13 +97,13 @@ impl Gathered {
         }
     }
 
-    /// How many changes of other slots have to be made before that.
+    /// The number of changes in other Raft groups that results must wait for.
     fn changes_count(&self) -> usize {
         self.changes.values().map(Vec::len).sum::<usize>() + self.unsettled.len()
     }
 
-    /// Has the other parts go on with an entry that is applied. Deliveries leave first: who logs in because
-    /// it heard of an answer finds them gone by.
+    /// Queues the tasks that follow from an applied entry. Deliveries go first, so that they
+    /// precede any login triggered by a reply.
     fn hand_on(self, ctx: &mut Context, slot: SlotId, index: u64) {
         for Delivery { message, recipients, except } in self.deliveries {
             ctx.local.push_back(Task::Deliver { message, recipients, except, slot, index });
@@ -118,7 +118,7 @@ impl Gathered {
 }
 
 impl Slots {
-    /// An entry of a slot is committed.
+    /// Queues a committed entry, and applies it if possible.
     pub(crate) fn on_committed(
         &mut self,
         ctx: &mut Context,
@@ -136,8 +136,8 @@ impl Slots {
         }
     }
 
-    /// Applies the next entry if its rows are in memory. The one after it comes when all parts have done what
-    /// this one causes: its messages are for those who are members now.
+    /// Applies the next entry if its rows are cached. The following entry waits until this one's
+    /// tasks have run, so that its messages go to the current members.
     pub(crate) fn apply_ready(&mut self, ctx: &mut Context, store: &mut Store, slot: SlotId) {
         loop {
             let Some(state) = self.by_id.get_mut(&slot) else {
@@ -215,7 +215,7 @@ impl Slots {
                     (entry.head, Batch { commands: entry.commands, waiters })
                 }
                 Err(error) => {
-                    // Every replica sees the same bytes and skips them alike.
+                    // Every replica sees the same bytes and skips the same entry.
                     ctx.warn(format!("{slot}: entry {} is skipped: {error}", log_id.index));
                     self.persist(ctx, slot, log_id, Vec::new());
                     return true;
@@ -228,7 +228,7 @@ impl Slots {
         true
     }
 
-    /// A row that an entry of this slot waits for has come.
+    /// Handles a loaded row that the current entry is waiting for.
     pub(crate) fn on_row_for_apply(&mut self, ctx: &mut Context, store: &mut Store, slot: SlotId) {
         let applying = self.by_id.get_mut(&slot).and_then(|state| state.applying.as_mut());
         if let Some(applying) = applying {
@@ -282,7 +282,8 @@ impl Slots {
                 let channels = std::mem::take(&mut gathered.held_channels);
                 let mut targets = targets.clone();
                 targets.append(&mut gathered.unsettled);
-                // Senders hear in time that their message is stored, whoever else does not.
+                // Acknowledge stored messages before their senders time out, even if other Raft
+                // groups lag.
                 let are_sends = answers.iter().all(|(_, o)| matches!(o, Outcome::Sent { .. }));
                 let patience_ms = ctx.settings.request_ms / if are_sends { 2 } else { 1 };
                 let deadline_ms = ctx.now.mono_ms + patience_ms;
@@ -301,7 +302,7 @@ impl Slots {
         }
         self.persist(ctx, slot, log_id, std::mem::take(&mut gathered.rows));
         gathered.hand_on(ctx, slot, log_id.index);
-        // Whose sessions an answer ends is offline by now.
+        // Queued last, so that sessions closed by this entry already count as offline.
         if !notices.is_empty() && ctx.leads(slot) {
             ctx.local.push_back(Task::NewNotices { slot, notices });
         }
@@ -309,7 +310,7 @@ impl Slots {
         self.mark_dirty(slot);
     }
 
-    /// A request that may come twice: so many commands behind it take effect once.
+    /// Deduplicates a request: the next `count` commands take effect only once.
     fn apply_once(&mut self, slot: SlotId, (digest, count): (u128, u32), gathered: &mut Gathered) {
         let Some(state) = self.by_id.get_mut(&slot) else {
             return;
@@ -321,7 +322,7 @@ impl Slots {
         }
     }
 
-    /// Applies a command, and keeps the answer for whoever waits for it.
+    /// Applies a command and records the result for its waiter.
     fn apply_for(
         &mut self,
         ctx: &mut Context,
@@ -365,7 +366,8 @@ impl Slots {
         }
     }
 
-    /// An answer joins those held for its channel, so that acknowledgements keep their order.
+    /// Holds a result behind those already held for its channel, so that acknowledgements stay in
+    /// order.
     fn answer_in_order(
         &mut self,
         slot: SlotId,
@@ -383,7 +385,7 @@ impl Slots {
         }
     }
 
-    /// Hands rows and position to the state lane and tells the group.
+    /// Sends the rows and the applied index to the state writer, and notifies Raft.
     fn persist(&mut self, ctx: &mut Context, slot: SlotId, applied: LogId, rows: Vec<Row>) {
         let persist = Persist { slot, applied, rows };
         self.state_queue_size += crate::effect::Outbox::persist_size(&persist);

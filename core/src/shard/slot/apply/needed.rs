@@ -1,4 +1,4 @@
-//! The rows that an entry needs in memory before it is applied.
+//! An entry's read set: the rows that must be cached before it is applied.
 
 use crate::{
     entry::{Command, NewMessage},
@@ -9,7 +9,7 @@ use crate::{
     stream::StreamKey,
 };
 
-/// How many rows that the commands need are not in memory; asks for them.
+/// Starts loading the rows that the commands need. Returns how many are not cached yet.
 pub(super) fn load_for(
     ctx: &mut Context,
     store: &mut Store,
@@ -29,8 +29,8 @@ pub(super) fn load_for(
     missing
 }
 
-/// Keeps the rows that the commands need in memory, or lets them go. A row belongs to one slot,
-/// and a slot applies one entry at a time, so nobody else has pinned it.
+/// Pins or unpins the rows that the commands need. A row belongs to one Raft group, which applies
+/// one entry at a time, so pins never overlap.
 pub(super) fn pin_for(store: &mut Store, commands: &[Command], pin: bool) {
     for_each_row(commands, |row| match row {
         Needed::Channel(channel) => store.pin_channel(channel, pin),
@@ -39,7 +39,7 @@ pub(super) fn pin_for(store: &mut Store, commands: &[Command], pin: bool) {
     });
 }
 
-/// A row that an entry needs in memory.
+/// A row in an entry's read set.
 enum Needed<'a> {
     Channel(&'a ChannelId),
     User(&'a Name),

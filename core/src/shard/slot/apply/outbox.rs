@@ -1,4 +1,5 @@
-//! What an entry has other slots change, and what it takes over from them (ARCHITECTURE.md#across-slots).
+//! Applies outbox commands: changes sent to, and received from, other Raft groups
+//! (ARCHITECTURE.md#across-slots).
 
 use super::{Gathered, Place, users::change_conversation};
 use crate::{
@@ -9,7 +10,7 @@ use crate::{
 };
 
 impl Slots {
-    /// A row of another slot's outbox. Each is taken once.
+    /// Applies a row from another Raft group's outbox, exactly once.
     pub(super) fn take_from_outbox(
         &mut self,
         store: &mut Store,
@@ -32,7 +33,7 @@ impl Slots {
         }
     }
 
-    /// Another slot has taken the rows up to this one.
+    /// Deletes the rows that the target has confirmed, up to `index`.
     pub(super) fn clear_outbox(
         &mut self,
         slot: SlotId,
@@ -51,7 +52,7 @@ impl Slots {
         state.outbox.append(&mut after);
     }
 
-    /// Who asks again for something that is done waits for other slots, too, as who asked first did.
+    /// Makes a duplicate request wait for unconfirmed outbox rows, as the original did.
     pub(super) fn await_outbox(&self, slot: SlotId, gathered: &mut Gathered) {
         if let Some(state) = self.by_id.get(&slot) {
             let targets = state.outbox_targets().into_iter();
@@ -68,7 +69,7 @@ pub(super) fn change_elsewhere(ctx: &Context, gathered: &mut Gathered, change: C
     gathered.changes.entry(ctx.slot_of(&change.uid)).or_default().push(change);
 }
 
-/// Users get a position in the commands of a base channel.
+/// Creates command cursors for users of a base channel.
 pub(super) fn open_cursors(
     ctx: &Context,
     (base, uids): (&ChannelId, Vec<Name>),

@@ -1,4 +1,4 @@
-//! What commands do to streams, and how their events leave for clients (docs/messages.md#streams).
+//! Applies stream commands, and builds the events pushed to clients (docs/messages.md#streams).
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::{
 };
 
 impl Slots {
-    /// Appends an event to its stream, and has it pushed.
+    /// Appends an event to its stream and queues its delivery.
     pub(super) fn apply_event(
         &mut self,
         ctx: &mut Context,
@@ -58,7 +58,7 @@ impl Slots {
     }
 }
 
-/// A channel wants a client number.
+/// Applies a channel's claim on a client message number.
 pub(super) fn apply_claim(
     store: &mut Store,
     claim: &StreamClaim,
@@ -75,7 +75,7 @@ pub(super) fn apply_claim(
     replied(Reply::StreamClaim(head))
 }
 
-/// A message to which events may be appended is stored.
+/// Links a stream to the stored message that its events extend.
 pub(super) fn anchor_stream(store: &mut Store, message: &Message, gathered: &mut Gathered) {
     let key = StreamKey::new(message.channel.clone(), message.client_msg_no.clone());
     if let Some(stream) = store.loaded_stream(&key) {
@@ -91,7 +91,7 @@ fn note_changed(key: &StreamKey, gathered: &mut Gathered) {
     }
 }
 
-/// Ends an entry: what its events have changed becomes rows, once for all events of a stream.
+/// At the end of an entry, emits the rows of each changed stream, once for all its events.
 pub(super) fn gather_streams(store: &mut Store, gathered: &mut Gathered) {
     for key in std::mem::take(&mut gathered.streams) {
         if let Some(stream) = store.loaded_stream(&key) {
@@ -102,7 +102,7 @@ pub(super) fn gather_streams(store: &mut Store, gathered: &mut Gathered) {
     }
 }
 
-/// An event in the form in which it is delivered.
+/// Wraps an event in a message for delivery.
 fn event_message(ctx: &mut Context, event: &StreamEvent, applied: &Applied) -> SharedMessage {
     let StreamKey { channel, client_msg_no } = &event.stream;
     let data = encode_event_data(&EventData {

@@ -1,4 +1,4 @@
-//! What commands do to users: devices and conversations.
+//! Applies changes to users' devices and conversations.
 
 use super::Gathered;
 use crate::{
@@ -7,7 +7,7 @@ use crate::{
     shard::store::Store,
 };
 
-/// Something becomes of the commands of a device.
+/// Updates a device's command cursors.
 pub(super) fn change_device(
     store: &mut Store,
     change: &DeviceChange,

@@ -1,4 +1,4 @@
-//! A lane of a stream: which events it has had, and what they have made of its text and contents.
+//! One substream: its event digests, and the text and content built from its events.
 
 use std::{collections::VecDeque, hash::Hasher as _};
 
@@ -14,11 +14,11 @@ use crate::{
     },
 };
 
-/// A part of text ends with so many bytes, or so many events.
+/// A text part is sealed at this many bytes or events.
 const PART_SIZE: usize = 1 << 10;
 const PART_EVENTS: usize = 64;
 
-/// A lane, and the end of its text.
+/// A substream and the tail of its text.
 #[derive(Debug, Default)]
 pub(super) struct LaneState {
     pub(super) lane: Lane,
@@ -27,7 +27,7 @@ pub(super) struct LaneState {
     pub(super) parts: VecDeque<Part>,
 }
 
-/// A part of its text.
+/// One part of a substream's text.
 #[derive(Debug, Default)]
 pub(super) struct Part {
     pub(super) number: u32,
@@ -43,7 +43,7 @@ impl Part {
     }
 }
 
-/// What tells an event that comes again.
+/// The digest used to detect a duplicate event.
 pub(super) fn digest(event: &StreamEvent) -> EventDigest {
     let of = |parts: &[&[u8]]| {
         let mut hasher = SipHasher13::new();
@@ -66,7 +66,7 @@ impl LaneState {
         self.parts.iter().flat_map(|part| &part.events)
     }
 
-    /// Whether an event has come before, by the rules of format 3.
+    /// Detects a duplicate event under the rules of format 3, and returns how to push it.
     pub(super) fn has_again(&self, append: &StreamAppend, digest: EventDigest) -> Option<Push> {
         if append.request != 0
             && self.digests().any(|known| *known == EventDigest::of_request(append.request))
@@ -83,7 +83,7 @@ impl LaneState {
         self.ids_differ().then_some(Push::None)
     }
 
-    /// Whether there are several ids, and none has come twice.
+    /// Whether there are several event IDs and all are distinct.
     fn ids_differ(&self) -> bool {
         let mut ids: Vec<u64> =
             self.digests().filter(|known| known.is_event()).map(|known| known.id).collect();
@@ -93,17 +93,17 @@ impl LaneState {
         count > 1 && ids.len() == count
     }
 
-    /// The same by the rules before.
+    /// Detects a duplicate event under the rules before format 3.
     pub(super) fn has_any_again(&self, event: &StreamEvent, digest: EventDigest) -> Option<Push> {
         if event.action.is_delta() {
             return self.knows(digest).then_some(Push::None);
         }
-        // Of what is stored, the last id is not taken twice, whatever comes with it.
+        // A stored event that repeats the last ID is a duplicate, regardless of its payload.
         let is_known = self.lane.event_id == event.event_id || self.knows(digest);
         is_known.then_some(Push::Again)
     }
 
-    /// Whether this very event has come before.
+    /// Whether this ID has been seen, and only with this content.
     fn knows(&self, event: EventDigest) -> bool {
         let mut contents =
             self.digests().filter(|known| known.id == event.id).map(|known| known.content);
@@ -117,7 +117,7 @@ impl LaneState {
         self.parts.back()?.events.first()?.start()
     }
 
-    /// The text so far goes: it begins anew in the last part.
+    /// Clears the text, which restarts in the last part.
     fn clear_text(&mut self, key: &Name, pending: &mut Vec<StreamPart>) {
         let first = self.start().unwrap_or(0);
         let Some(last) = self.parts.pop_back() else {
@@ -141,7 +141,7 @@ impl LaneState {
         self.changed = true;
     }
 
-    /// The text after an event.
+    /// Applies an event to the text.
     pub(super) fn add_text(
         &mut self,
         event: &StreamEvent,
@@ -165,7 +165,7 @@ impl LaneState {
         }
     }
 
-    /// The contents after an event, and which of them is the snapshot.
+    /// Applies an event to the JSON content, and selects the snapshot's source.
     pub(super) fn add_content(
         &mut self,
         event: &StreamEvent,
@@ -191,7 +191,7 @@ impl LaneState {
             EventAction::End { status, snapshot, end_reason, error } => {
                 let is_newest = append.is_some() && lane.snapshot == Source::Stored;
                 if is_newest && (lane.text_size > 0 || snapshot.is_none()) {
-                    // Nothing has come after it.
+                    // No delta has followed the stored snapshot, so keep it.
                 } else if lane.text_size > 0 {
                     lane.snapshot = Source::Text;
                 } else if lane.live_size > 0 {
@@ -214,7 +214,7 @@ impl LaneState {
         }
     }
 
-    /// Remembers an event, and what it adds to the text. A part that is full becomes final.
+    /// Records an event's digest and appends its text, sealing the last part first if it is full.
     fn add(&mut self, key: &Name, event: EventDigest, text: &str, pending: &mut Vec<StreamPart>) {
         if self.parts.back().is_none_or(Part::is_full) {
             let start = self.start().map(EventDigest::of_start);

@@ -47,7 +47,7 @@ fn close(id: &str, snapshot: Option<&'static str>) -> StreamEvent {
     event("main", id, action)
 }
 
-/// The rows of a stream, as a store keeps them.
+/// A stream's rows, as storage holds them.
 #[derive(Default)]
 struct Rows(BTreeMap<(u8, Name, u32), StreamPart>);
 
@@ -64,7 +64,7 @@ impl Rows {
         }
     }
 
-    /// What a start, or another replica, reads: the last parts only.
+    /// Loads the stream as a restarted node or another replica would: with only the last parts.
     fn read(&self) -> Stream {
         let mut parts: Vec<StreamPart> = Vec::new();
         for part in self.0.values().rev() {
@@ -211,7 +211,7 @@ fn of_third(event: StreamEvent, text: Option<&str>, request: u64) -> StreamAppen
     StreamAppend { event, text: text.map(Into::into), request }
 }
 
-/// The text of the lane `main` after these events, each as (id, word).
+/// The text of substream `main` after these deltas, each given as (ID, text).
 fn text_of_words(words: &[(&str, &str)]) -> String {
     let (mut stream, mut rows) = (Stream::default(), Rows::default());
     for (id, word) in words {
@@ -305,7 +305,7 @@ fn a_snapshot_without_text_is_what_is_left() {
     assert_eq!(append_all(vec![close("5", Some("\"theirs\""))]), "4: Replace");
 }
 
-/// The same rules, without parts, digests or bounds.
+/// A reference model of the same rules, without parts, digests or limits.
 #[derive(Default)]
 struct Model {
     lanes: BTreeMap<String, ModelLane>,
@@ -315,7 +315,7 @@ struct Model {
 
 #[derive(Default)]
 struct ModelLane {
-    /// The contents that have come with each id.
+    /// The payloads seen with each event ID.
     seen: BTreeMap<String, BTreeSet<Bytes>>,
     last_stored: Name,
     text: String,
@@ -401,11 +401,11 @@ fn words(snapshot: Snapshot<'_>) -> String {
 #[derive(Debug, Clone)]
 enum Step {
     Event(Box<StreamEvent>),
-    /// One of the events before comes again.
+    /// Repeats an earlier event.
     Again(prop::sample::Index),
-    /// An entry ends.
+    /// Ends an entry and writes its rows.
     Write,
-    /// Only what was written is left; the entries since are applied again.
+    /// Reloads the written rows and replays the entries since.
     Restart,
 }
 
@@ -436,8 +436,8 @@ fn any_step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Whatever comes, and however often it comes again, the stream is what the plain rules say, in
-    /// memory and after any restart.
+    /// For any sequence of events and duplicates, the stream matches the model, both in memory and
+    /// after a restart.
     #[test]
     fn a_stream_is_what_its_events_say(steps in prop::collection::vec(any_step(), 0..160)) {
         let (mut stream, mut model, mut rows) = (Stream::default(), Model::default(), Rows::default());
@@ -478,7 +478,7 @@ proptest! {
         }
         rows.write(&mut stream);
         model.check(&rows.view());
-        // Both replicas, the one that ran and the one that starts, write the same rows.
+        // A running replica and a restarted one write the same rows.
         let mut other = rows.read();
         let late = event("main", "late", EventAction::Note);
         prop_assert_eq!(stream.apply(&late, NOW), other.apply(&late, NOW));

@@ -1,8 +1,8 @@
-//! How far each device of a user has got the commands of its channels, where the back end names the device.
+//! Per-device command cursors, for devices that the backend identifies by ID.
 //!
-//! A device stands where its user does unless a row says otherwise. So a device that comes anew, and a channel
-//! that begins, need no rows: they are written when the user's position moves on by another device, and go
-//! when the device has caught up.
+//! A device shares its user's position unless a row overrides it, so new devices and channels need
+//! no rows. A row is written when another device advances the user's position, and deleted when the
+//! device catches up.
 
 use super::User;
 use crate::{
@@ -13,20 +13,22 @@ use crate::{
     row::{Conversation, Row},
 };
 
-/// So many devices of a user have positions of their own: those that have asked last.
+/// The maximum number of devices per user with their own cursors. The least recently synced is
+/// evicted.
 const DEVICES_MAX: usize = 16;
 
-/// A device with positions of its own.
+/// A device that has its own command cursors.
 #[derive(Debug, Default)]
 pub(super) struct CommandDevice {
-    /// Unix ms, later than that of any device that asked before.
+    /// The time of its last sync in Unix ms, strictly later than that of any device that synced
+    /// earlier.
     asked_ms: i64,
-    /// Where it stands elsewhere than its user.
+    /// The positions that differ from the user's.
     positions: Map<ChannelId, CommandPosition>,
 }
 
 impl CommandDevice {
-    /// About how many bytes it takes.
+    /// The approximate size in bytes.
     pub(super) fn size(&self) -> usize {
         128 + 160 * self.positions.len()
     }
@@ -52,18 +54,18 @@ pub(super) fn from_rows(
 }
 
 impl User {
-    /// Whether the device has positions of its own.
+    /// Whether the device has its own command cursors.
     pub(crate) fn has_command_device(&self, device_id: &Name) -> bool {
         self.command_devices.contains_key(device_id)
     }
 
-    /// Whether no other device has asked for commands since this one did.
+    /// Whether this device was the last to sync command messages.
     pub(crate) fn asked_last(&self, device_id: &Name) -> bool {
         let last = self.command_devices.iter().max_by_key(|(_, device)| device.asked_ms);
         last.is_some_and(|(id, _)| id == device_id)
     }
 
-    /// Where the device stands in each command channel whose commands are for the user, by channel.
+    /// The device's position in each of the user's command channels, sorted by channel.
     pub(crate) fn command_positions(&self, device_id: &Name) -> Vec<(ChannelId, CommandPosition)> {
         let Some(device) = self.command_devices.get(device_id) else {
             return Vec::new();
@@ -72,14 +74,14 @@ impl User {
         own.map(|(channel, row)| (channel.clone(), device.position(&channel, &row))).collect()
     }
 
-    /// Whether the device has got this command, or it is none of the user's.
+    /// Whether the device has received this command message, or does not need it.
     pub(crate) fn device_has(&self, device_id: &Name, channel: &ChannelId, seq: u64) -> bool {
         let device = self.command_devices.get(device_id);
         let row = self.conversations.get(channel);
         device.zip(row).is_none_or(|(device, row)| device.position(channel, row).has(seq))
     }
 
-    /// Carries out a change of one device.
+    /// Applies a change to one device's cursors.
     pub(crate) fn change_device(
         &mut self,
         DeviceChange { device_id, action, .. }: &DeviceChange,
@@ -110,8 +112,9 @@ impl User {
         }
     }
 
-    /// A device asks for commands. One that comes anew begins where the one ends that has got most: what is
-    /// over does not ring again. For it goes the one that has not asked for longest.
+    /// Records a device's sync. A new device starts at the most advanced device's position, so that
+    /// old command messages are not replayed. At the limit, it evicts the least recently synced
+    /// device.
     fn ask_on(&mut self, device_id: &Name, time_ms: i64, rows: &mut Vec<Row>) {
         let last_ms = self.command_devices.values().map(|device| device.asked_ms).max();
         let asked_ms = last_ms.map_or(time_ms, |last_ms| time_ms.max(last_ms.saturating_add(1)));
@@ -148,7 +151,7 @@ impl User {
         }
     }
 
-    /// Changes every position of a device. What it has fetched is read by the user, too.
+    /// Updates every position of a device. Advancing a read position also advances the user's.
     fn move_device(
         &mut self,
         device_id: &Name,
@@ -170,7 +173,7 @@ impl User {
         }
     }
 
-    /// The user's position moves away from `read_to`, and devices that stood there stay.
+    /// Keeps devices at `read_to` when the user's position, which they shared, moves away from it.
     pub(super) fn hold_devices(&mut self, channel: &ChannelId, read_to: u64, rows: &mut Vec<Row>) {
         if self.command_devices.is_empty() || !channel.id.ends_with(COMMAND_SUFFIX) {
             return;
@@ -183,7 +186,7 @@ impl User {
         }
     }
 
-    /// The user has no row for the channel any more, and so has no device.
+    /// Deletes all device positions in a channel after the user's cursor is deleted.
     pub(super) fn release_devices(&mut self, channel: &ChannelId, rows: &mut Vec<Row>) {
         for (device_id, device) in &mut self.command_devices {
             if device.positions.swap_remove(channel).is_some() {
@@ -246,13 +249,13 @@ mod tests {
 
     #[derive(Clone, Copy, Debug)]
     enum Op {
-        /// A command comes to a channel of the user.
+        /// A command message is stored in one of the user's channels.
         Command(usize),
-        /// A device fetches what it has not got, and acknowledges it or not.
+        /// A device fetches its missed messages, and optionally acknowledges them.
         Fetch(usize, bool),
-        /// A device acknowledges the last command, which was pushed to it.
+        /// A device acknowledges a push of the latest command message.
         Push(usize, usize),
-        /// The user has got all commands but so many, on a device without a name.
+        /// An unidentified device acknowledges all but the given number of command messages.
         Read(usize, u64),
         /// The user leaves a channel and joins it again.
         Rejoin(usize),
@@ -270,7 +273,7 @@ mod tests {
         ]
     }
 
-    /// A user, the rows that it has written, and what its devices have got.
+    /// A user, its stored rows, and the messages that each device has received.
     struct Story {
         user: User,
         rows: BTreeMap<String, Row>,
@@ -332,7 +335,7 @@ mod tests {
             self.keep(rows);
         }
 
-        /// A device that comes anew has what the user has on any other, and needs nothing of before.
+        /// Syncs a device. A new one counts as having all messages that any other device has.
         fn ask(&mut self, device_id: &Name) {
             if !self.user.has_command_device(device_id) {
                 for channel in 0..2 {

@@ -1,9 +1,10 @@
-//! How many messages a user has not read in all its conversations together: the number on an app's icon
+//! A user's total unread count across all conversations, as shown on an app badge
 //! (`webhook.unreadOn`).
 //!
-//! The API counts it once. From then on it follows the user's rows and the messages that ring the user, so that a
-//! message costs the same however many conversations there are. What comes while nothing rings, and what the user
-//! writes itself, is not heard of here: a log-in ends the count, and so does time. Nor does a hidden conversation ring.
+//! The API computes it once. It is then updated incrementally from conversation changes and offline
+//! events, so a message's cost is independent of the number of conversations. Messages that raise
+//! no offline event are not observed: those received while online, the user's own, and those in
+//! hidden conversations. The count is therefore invalidated by a login and expires after a timeout.
 
 use super::User;
 use crate::{
@@ -12,16 +13,17 @@ use crate::{
     row::{Conversation, ConversationEnd},
 };
 
-/// How long a count holds.
+/// The lifetime of a cached count.
 const KEPT_MS: u64 = 30_000;
 
-/// `Now::mono_ms`, and the term of the user's leader: another one has heard of other messages.
+/// `Now::mono_ms` and the term of the user's leader. A count is valid for only one term, because
+/// other leaders observe other messages.
 pub(crate) type Moment = (u64, u64);
 
-/// A count, with what it is made of.
+/// A cached total and its per-conversation inputs.
 #[derive(Debug, Default)]
 pub(super) struct Unread {
-    /// By conversation: its last seq, and up to where it counts as read whatever the row says.
+    /// By conversation: the last seq, and a lower bound on the read position.
     ends: Map<ChannelId, (u64, u64)>,
     total: u64,
     until_ms: u64,
@@ -29,7 +31,7 @@ pub(super) struct Unread {
 }
 
 impl Unread {
-    /// About how many bytes it takes.
+    /// The approximate size in bytes.
     pub(super) fn size(&self) -> usize {
         64 + 64 * self.ends.len()
     }
@@ -41,7 +43,7 @@ fn unread((last, read): (u64, u64), row: Option<&Conversation>) -> u64 {
 }
 
 impl User {
-    /// The count, with a message that has just come; `None`: it has to be made.
+    /// The cached count, updated for the `new` message; `None` if it must be computed.
     pub(crate) fn unread(
         &mut self,
         (now_ms, term): Moment,
@@ -57,11 +59,12 @@ impl User {
         let before = unread(*end, row);
         end.0 = end.0.max(*seq);
         count.total = count.total.saturating_sub(before) + unread(*end, row);
-        // The conversation that the message begins may not be here yet.
+        // The conversation that this message creates may not exist yet.
         Some(count.total + u64::from(row.is_none_or(Conversation::has_left)))
     }
 
-    /// Somebody has counted. Others may have at the same time, and each knows of messages that the other does not.
+    /// Caches a computed count. Concurrent computations may each have seen different messages, so
+    /// they are merged.
     pub(crate) fn keep_unread(&mut self, (now_ms, term): Moment, ends: Vec<ConversationEnd>) {
         let mut count = self.unread.take().filter(|count| count.term == term).unwrap_or_default();
         for ConversationEnd { channel, last_seq, read_to } in ends {
@@ -74,12 +77,12 @@ impl User {
         self.unread = Some(count);
     }
 
-    /// The user is there: what comes now does not ring it.
+    /// Invalidates the count when the user comes online and stops getting offline events.
     pub(crate) fn forget_unread(&mut self) {
         self.unread = None;
     }
 
-    /// The row of a conversation becomes another one, or goes.
+    /// Adjusts the count when a conversation is changed or deleted.
     pub(super) fn follow_row(
         &mut self,
         channel: &ChannelId,
@@ -87,7 +90,7 @@ impl User {
     ) {
         let was_hidden = old.is_some_and(|old| old.is_hidden() && !old.has_left());
         if was_hidden && new.is_some_and(|new| !new.is_hidden()) {
-            // Nobody has heard of what came meanwhile.
+            // Messages that arrived while the conversation was hidden were not counted.
             self.unread = None;
         } else if let Some(count) = &mut self.unread
             && let Some(end) = count.ends.get(channel)
@@ -116,7 +119,8 @@ mod tests {
         user.change(&channel(id), action, 1, &mut Vec::new());
     }
 
-    /// A member of two groups who has read one of `a` and none of `b`, and whose count is known.
+    /// A member of two group channels, with one message read in `a`, none in `b`, and a cached
+    /// count.
     fn counted() -> User {
         let mut user = User::new("u".into(), UserRows::default());
         for (id, read_to) in [("a", 1), ("b", 0)] {
