@@ -15,7 +15,7 @@ use crate::import::ImportArgs;
 /// A message server compatible with WuKongIM v2.2.5 clients, backends and deployments.
 #[derive(Debug, Parser)]
 #[command(name = "jindou", version, args_override_self = true)]
-#[command(after_help = "Without a command the server runs, with data below $HOME/wukongim.\n\
+#[command(after_help = "Without a command, runs the server with its data in $HOME/wukongim.\n\
     Every setting is also an environment variable: see `jindou config --example`.")]
 pub struct Cli {
     /// Subcommand to run instead of the server
@@ -124,7 +124,7 @@ fn boolean(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err("wanted true or false".to_owned()),
+        _ => Err("expected true or false".to_owned()),
     }
 }
 

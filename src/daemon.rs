@@ -40,7 +40,7 @@ enum Heard {
 /// # Errors
 /// The child failed to start or exited.
 pub fn detach(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).context("no port to hear the node at")?;
+    let listener = TcpListener::bind(("127.0.0.1", 0)).context("failed to bind the pingback listener")?;
     let nonce = nonce()?;
     let mut child = Command::new(std::env::current_exe()?)
         .args(args)
@@ -67,11 +67,11 @@ pub fn detach(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
         }
     })?;
     match hears.recv_timeout(START_MAX) {
-        Ok(Heard::Serves) => println!("the node serves, process {pid}; `stop` here ends it"),
-        Ok(Heard::Ended(Ok(status))) => bail!("the node ended before it served: {status}"),
-        Ok(Heard::Ended(Err(error))) => return Err(error).context("the node cannot be watched"),
+        Ok(Heard::Serves) => println!("node is ready, process {pid}; run `jindou stop` in this directory to stop it"),
+        Ok(Heard::Ended(Ok(status))) => bail!("node exited during startup: {status}"),
+        Ok(Heard::Ended(Err(error))) => return Err(error).context("failed to wait for the node process"),
         Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => println!(
-            "the node runs, process {pid}, and does not serve yet: its log and /readyz say what it waits for"
+            "node is running, process {pid}, but not ready yet; see its log and /readyz"
         ),
     }
     Ok(())
@@ -116,7 +116,7 @@ impl Detached {
     /// # Errors
     /// `pingback` is invalid, or a node is already running from this directory.
     pub fn begin(pingback: &str) -> anyhow::Result<Self> {
-        let parent = pingback.parse().context("--pingback: no address")?;
+        let parent = pingback.parse().context("--pingback: invalid address")?;
         // Fails only if the process already leads its group or session.
         let _ = nix::unistd::setsid();
         Ok(Self { parent, _file: PidFile::take(Path::new(PID_FILE))? })
@@ -128,7 +128,7 @@ impl Detached {
         let parent = self.parent;
         move || {
             if let Err(error) = answer(&parent) {
-                tracing::warn!("cannot tell {parent} that the node serves: {error}");
+                tracing::warn!(%parent, %error, "failed to notify parent process of readiness");
             }
         }
     }
@@ -165,7 +165,7 @@ impl PidFile {
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                bail!("{name} is held: a node that was started with -d runs from this directory")
+                bail!("{name} is locked: a node started with -d is already running from this directory")
             }
             Err(TryLockError::Error(error)) => {
                 return Err(error).with_context(|| format!("cannot lock {name}"));
@@ -200,21 +200,21 @@ pub fn stop() -> anyhow::Result<()> {
 fn stop_at(path: &Path) -> anyhow::Result<i32> {
     let name = path.display();
     let mut file = File::open(path).with_context(|| {
-        format!("no {name} here: no node was started with -d from this directory")
+        format!("{name} not found: no node was started with -d from this directory")
     })?;
     match file.try_lock() {
-        Ok(()) => bail!("{name} is left over: that node does not run any more"),
+        Ok(()) => bail!("{name} is stale: the node is no longer running"),
         Err(TryLockError::WouldBlock) => {}
         Err(TryLockError::Error(error)) => {
-            return Err(error).with_context(|| format!("cannot look at {name}"));
+            return Err(error).with_context(|| format!("cannot check the lock on {name}"));
         }
     }
     let mut text = String::new();
     file.read_to_string(&mut text)?;
     let pid = text.trim().parse::<i32>().ok().filter(|pid| *pid > 0);
-    let pid = pid.with_context(|| format!("{name} holds no process number"))?;
+    let pid = pid.with_context(|| format!("{name} contains no valid PID"))?;
     kill(Pid::from_raw(pid), Signal::SIGTERM)
-        .with_context(|| format!("process {pid} can't be told to stop"))?;
+        .with_context(|| format!("failed to send SIGTERM to process {pid}"))?;
     // The node releases the lock when it exits.
     file.lock().with_context(|| format!("cannot wait for process {pid}"))?;
     Ok(pid)
@@ -246,11 +246,11 @@ mod tests {
         let path = folder.path().join("x.pid");
         assert!(stop_at(&path).unwrap_err().to_string().contains("no node was started with -d"));
         fs::write(&path, "1").unwrap();
-        assert!(stop_at(&path).unwrap_err().to_string().contains("left over"));
+        assert!(stop_at(&path).unwrap_err().to_string().contains("is stale"));
         let held = PidFile::take(&path).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), std::process::id().to_string());
-        assert!(PidFile::take(&path).unwrap_err().to_string().contains("is held"));
+        assert!(PidFile::take(&path).unwrap_err().to_string().contains("is locked"));
         held.file.set_len(0).unwrap();
-        assert!(stop_at(&path).unwrap_err().to_string().contains("no process number"));
+        assert!(stop_at(&path).unwrap_err().to_string().contains("no valid PID"));
     }
 }

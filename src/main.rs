@@ -86,7 +86,7 @@ fn end(ended: node::Ended) -> anyhow::Result<()> {
                 process::Command::new(program)
             };
             Err(command.args(std::env::args_os().skip(1)).exec())
-                .context("the node can't be started again")
+                .context("failed to restart the node")
         }
     }
 }
@@ -100,26 +100,25 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
     let is_first = !config.data_dir.join("FORMAT").exists();
     anyhow::ensure!(
         !(is_first && cli.no_stdout && config.admission.draws_manager_token),
-        "profile: closed draws a manager token at the first start and shows it once, on stdout: set managerToken, or \
-         start without -d and --noStdout this time"
+        "profile: closed generates a manager token on first start and prints it once to stdout: set managerToken, or start once without -d and --noStdout"
     );
     let is_watched = !cli.no_stdout && std::io::stdout().is_terminal();
     let welcome = (is_first && is_watched).then(|| welcome::addresses(&config));
     log::start(&config.logging, !cli.no_stdout)?;
     for warning in &config.warnings {
         match warning.is_expected() {
-            true => tracing::info!("{warning}"),
-            false => tracing::warn!("{warning}"),
+            true => tracing::info!(detail = %warning, "configuration note"),
+            false => tracing::warn!(detail = %warning, "configuration warning"),
         }
     }
     if let Some(fault) = zone::fault() {
-        tracing::warn!("{fault}");
+        tracing::warn!(error = %fault, "failed to load time zone; using UTC");
     }
     let (per_shard_mib, shards) = (config.limits.budget.0 >> 20, config.runtime.shards);
     tracing::info!(total_mib = per_shard_mib * shards, per_shard_mib, "queue memory budget");
-    tracing::info!("{}", config.believed());
+    tracing::info!(networks = %config.believed(), "accepting client addresses from trusted proxies");
     for door in config.open_doors() {
-        tracing::warn!("{door}");
+        tracing::warn!(detail = %door, "insecure setting");
     }
     let serving = move || {
         serving();
@@ -131,7 +130,7 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
     };
     let ended = node::run(&config, &signals, Box::new(serving));
     if let Err(error) = &ended {
-        tracing::error!("the node ends: {}", log::told(error));
+        tracing::error!(error = %log::told(error), "node failed");
     }
     ended
 }

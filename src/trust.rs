@@ -26,7 +26,7 @@ pub(crate) fn tls(ca_file: Option<&Path>) -> anyhow::Result<TlsConfig> {
                 all.push(certificate);
             }
         }
-        anyhow::ensure!(all.len() > before, "{} holds no certificate in PEM form", named());
+        anyhow::ensure!(all.len() > before, "{} contains no certificate in PEM format", named());
     }
     Ok(believing(&all))
 }
@@ -58,7 +58,7 @@ fn agent_config(tls: TlsConfig, call_max: Duration) -> ConfigBuilder<AgentScope>
 /// Formats a request error without the URL, which may contain a password or token.
 pub(crate) fn told(error: &ureq::Error) -> String {
     if matches!(error, ureq::Error::BadUri(_)) {
-        return "the URL names no host that could be called".to_owned();
+        return "the URL has no valid host".to_owned();
     }
     error.to_string()
 }
@@ -133,6 +133,6 @@ mod tests {
         fs::write(&path, authority.pem()).unwrap();
         assert_eq!(call(Some(&path)).unwrap(), 200);
         fs::write(&path, "nothing").unwrap();
-        assert!(tls(Some(&path)).unwrap_err().to_string().contains("holds no certificate"));
+        assert!(tls(Some(&path)).unwrap_err().to_string().contains("contains no certificate"));
     }
 }

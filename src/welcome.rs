@@ -9,7 +9,7 @@ use crate::config::{Config, ListenAddr, Mode};
 pub fn addresses(config: &Config) -> String {
     let listen = &config.listen;
     let host = host_of(&config.route.api);
-    let mut lines = "\nThe node serves. Open\n".to_owned();
+    let mut lines = "\nThe node is ready. Open\n".to_owned();
     let mut line = |name: &str, listener: Option<&ListenAddr>, path: &str| {
         if let Some(listener) = listener {
             let _ = writeln!(lines, "  {name:8} http://{}{path}", reached(listener, host));

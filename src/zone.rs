@@ -30,5 +30,5 @@ fn in_zone(since_epoch: Duration, zone: TimeZone) -> ZonedDateTime {
 pub fn fault() -> Option<String> {
     let error = TimeZone::try_system().err()?;
     let name = env::var("TZ").ok().filter(|name| !name.is_empty())?;
-    Some(format!("TZ = {name:?} is no time zone, times are written in UTC: {error}"))
+    Some(format!("TZ = {name:?} is not a valid time zone: {error}"))
 }

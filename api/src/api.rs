@@ -212,7 +212,7 @@ impl Api {
         };
         let client = client_ip(head, &self.settings.login.trusted_proxies);
         if port == Port::Api && !self.may_pass(&head.headers, &found) {
-            let why = "the header token is not managerToken";
+            let why = "token header does not match managerToken";
             self.settings.login.attempts.refused_token();
             self.tell_refused(path, &client.to_string(), why);
             return Err(HttpResponse::empty(StatusCode::UNAUTHORIZED));
@@ -270,7 +270,7 @@ impl Api {
                 let caller = self.manager_caller(head, &query).await.map_err(|refused| {
                     if refused.is_guess() || head.headers.contains_key(TOKEN) {
                         self.settings.login.attempts.refused_token();
-                        self.tell_refused(path, &client.to_string(), "its token opens nothing");
+                        self.tell_refused(path, &client.to_string(), "invalid token");
                     }
                     unknown_caller(refused)
                 })?;
@@ -294,7 +294,7 @@ impl Api {
         // Read permission is enough for a dry run.
         if !(may || plan_of.is_some() && caller.may_read(users, VIEW)) {
             self.settings.login.attempts.refused_right();
-            self.tell_refused(path, &client.to_string(), "the caller has no right to it");
+            self.tell_refused(path, &client.to_string(), "permission denied");
             return Err(Refusal::NoRight.into_response());
         }
         match found {

@@ -62,9 +62,9 @@ impl Entry {
     /// Formats the entry for the process log.
     fn line(&self) -> String {
         let Self { user, address, act, target, detail, ok, msg, .. } = self;
-        let detail = if detail.is_empty() { String::new() } else { format!(", {detail:?}") };
-        let outcome = if *ok { "done".to_owned() } else { format!("refused, {msg}") };
-        format!("{user:?} at {address}: {act} of {target:?}{detail}: {outcome}")
+        let detail = if detail.is_empty() { String::new() } else { format!(" detail={detail:?}") };
+        let outcome = if *ok { "ok=true".to_owned() } else { format!("ok=false error={msg:?}") };
+        format!("admin action user={user:?} address={address} action={act} target={target:?}{detail} {outcome}")
     }
 }
 
@@ -102,7 +102,7 @@ pub(crate) fn channel(call: &Call) -> (String, String) {
     let members = call.read::<SubscriberBody>().unwrap_or_default();
     let uids = body.uids.into_iter().chain(members.subscribers).filter(|uid| !is_blank(uid));
     let uids = uids.collect::<Vec<_>>();
-    let only = if members.reset == 1 { "nobody but " } else { "" };
+    let only = if members.reset == 1 { "reset to " } else { "" };
     (
         format!("channel {} ({})", body.channel_id, body.channel_type),
         format!("{only}{}", names(&uids)),
@@ -203,7 +203,7 @@ impl Api {
         let reply = self.node.ask_by(until_ms, Target::Slot(CLUSTER_SLOT), request).await;
         if reply != Reply::Done {
             let Entry { user, act, target, .. } = entry;
-            self.node.warn(&format!("not in the audit list: {act} of {target} by {user}"));
+            self.node.warn(&format!("failed to write audit entry action={act} target={target:?} user={user:?}"));
         }
     }
 

@@ -36,7 +36,7 @@ pub(crate) async fn read(api: &Api, channel: ChannelId) -> Result<ChannelInfo, R
 pub(crate) async fn of_channel(api: &Api, call: &Call, change: Change) -> ApiResult {
     let DeleteBody { channel_id, channel_type } = call.read()?;
     if is_blank(&channel_id) || channel_type == 0 {
-        return Err(Refusal::Rule("channel_id and channel_type are needed"));
+        return Err(Refusal::Rule("channel_id and channel_type are required"));
     }
     if channel_type == kind::PERSON || !kind::has_flags(channel_type) {
         return Err(Refusal::Rule("channels of this type can't be banned or disbanded"));
@@ -48,7 +48,7 @@ pub(crate) async fn of_channel(api: &Api, call: &Call, change: Change) -> ApiRes
 pub(crate) async fn of_user(api: &Api, call: &Call, change: Change) -> ApiResult {
     let UserBody { uid } = call.read()?;
     if is_blank(&uid) {
-        return Err(Refusal::Rule("uid is needed"));
+        return Err(Refusal::Rule("uid is required"));
     }
     api.settings.check_uid("uid", &uid)?;
     write(api, call, ChannelId::new(uid, kind::PERSON), change).await

@@ -34,7 +34,7 @@ pub(crate) fn check_text(what: &'static str, text: &str) -> Result<(), Refusal> 
 pub(crate) fn check_chars(what: &'static str, id: &str, text: &'static str) -> Result<(), Refusal> {
     let joining = id.chars().find(|character| has_special_char(character.encode_utf8(&mut [0; 4])));
     let Some(character) = joining else { return Ok(()) };
-    Err(Refusal::Vague { text, cause: format!("{what} holds {character:?}, which joins ids") })
+    Err(Refusal::Vague { text, cause: format!("{what} contains reserved character {character:?}") })
 }
 
 /// Rejects a string longer than `max` bytes.
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn a_refused_id_is_told_with_its_character() {
         let refusal = check_chars("uid", "a#b@c", "…").map_err(|refusal| refusal.cause());
-        assert_eq!(refusal, Err("uid holds '#', which joins ids".to_owned()));
+        assert_eq!(refusal, Err("uid contains reserved character '#'".to_owned()));
         assert!(check_chars("uid", "群 a-b/c%", "…").is_ok());
     }
 

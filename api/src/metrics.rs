@@ -96,7 +96,7 @@ const V2: &[(&str, Kind, OfShards, &str)] = &[
         "cluster_channel_propose_latency_over_500ms_total",
         Counter,
         |v| v.proposals_late,
-        "Raft entries applied later than that.",
+        "Raft entries applied after more than 500 ms.",
     ),
     ("db_message_append_batch_count_total", Counter, |v| v.proposals, "Raft entries proposed."),
 ];
@@ -114,45 +114,45 @@ const OURS: &[(&str, Kind, OfShards, &str)] = &[
     ("jindou_frames_out_total", Counter, |v| v.traffic.frames_out, "Frames to clients."),
     ("jindou_bytes_in_total", Counter, |v| v.traffic.bytes_in, "Bytes from clients."),
     ("jindou_bytes_out_total", Counter, |v| v.traffic.bytes_out, "Bytes to clients."),
-    ("jindou_unacked_recvs", Gauge, |v| v.unacked, "RECVs that wait for their RECVACK."),
+    ("jindou_unacked_recvs", Gauge, |v| v.unacked, "RECVs awaiting a RECVACK."),
     (
         "jindou_retries_dropped_total",
         Counter,
         |v| v.retries_dropped,
-        "Messages not sent again: tried too often, or too many waited for the client.",
+        "Redeliveries dropped because the retry or unacknowledged-message limit was reached.",
     ),
     (
         "jindou_sessions_out_of_step_total",
         Counter,
         |v| v.sessions_out_of_step,
-        "Sessions closed because a message came out of order or may be lost: clients sync.",
+        "Sessions closed to force a sync after a reordered or possibly lost message.",
     ),
     ("jindou_messages_stored_total", Counter, |v| v.stored, "Messages stored, on every replica."),
     (
         "jindou_messages_deduplicated_total",
         Counter,
         |v| v.deduplicated,
-        "Repeated sends answered with the first message's id and seq, on every replica.",
+        "Duplicate sends acknowledged with the original ID and seq, on every replica.",
     ),
     (
         "jindou_dedupe_cut_total",
         Counter,
         |v| v.dedupe_cut,
-        "Sends forgotten early because there were too many: repeated, they are stored again.",
+        "Deduplication records evicted early; a retry of such a send is stored again.",
     ),
     ("jindou_proposals_total", Counter, |v| v.proposals, "Raft entries proposed."),
-    ("jindou_notices", Gauge, |v| v.notices, "Webhook events that wait for their receiver."),
-    ("jindou_notice_bytes", Gauge, |v| v.notices_size, "Their bytes, without messages."),
+    ("jindou_notices", Gauge, |v| v.notices, "Pending webhook events."),
+    ("jindou_notice_bytes", Gauge, |v| v.notices_size, "Bytes of pending webhook events, excluding messages."),
     (
         "jindou_notices_dropped_total",
         Counter,
         |v| v.notices_dropped,
-        "Webhook events given up: too old, too many, or the node was too busy.",
+        "Webhook events dropped because of age, queue limits or overload.",
     ),
-    ("jindou_shed_total", Counter, |v| v.shed, "Work put off or refused: a queue was full."),
-    ("jindou_slots_leading", Gauge, |v| v.slots_leading, "Groups led here, group 0 included."),
-    ("jindou_connects_total", Counter, |v| v.connects, "Log-ins accepted."),
-    ("jindou_connects_refused_total", Counter, |v| v.connects_refused, "Log-ins refused."),
+    ("jindou_shed_total", Counter, |v| v.shed, "Work deferred or rejected because a queue was full."),
+    ("jindou_slots_leading", Gauge, |v| v.slots_leading, "Raft groups led here, including the metadata group."),
+    ("jindou_connects_total", Counter, |v| v.connects, "Logins accepted."),
+    ("jindou_connects_refused_total", Counter, |v| v.connects_refused, "Logins rejected."),
     (
         "jindou_protocol_errors_total",
         Counter,
@@ -176,38 +176,38 @@ type OfIo = fn(&Io) -> u64;
 /// Network I/O metrics, one series per shard.
 const IO: &[(&str, Kind, OfIo, &str)] = &[
     ("jindou_accepted_total", Counter, |io| io.accepted, "Client connections accepted."),
-    ("jindou_refused_total", Counter, |io| io.refused, "Connections refused: too many are open."),
+    ("jindou_refused_total", Counter, |io| io.refused, "Connections rejected at the connection limit."),
     ("jindou_accept_errors_total", Counter, |io| io.accept_errors, "Accepts that failed."),
     (
         "jindou_tls_handshakes_cut_total",
         Counter,
         |io| io.handshakes_cut,
-        "TLS handshakes of clients that took too long, or were too many.",
+        "Client TLS handshakes aborted by the timeout or concurrency limit.",
     ),
     (
         "jindou_closed_slow_total",
         Counter,
         |io| io.closed_slow,
-        "Clients cut off because they read too slowly.",
+        "Slow consumers disconnected.",
     ),
     (
         "jindou_closed_late_total",
         Counter,
         |io| io.closed_late,
-        "Connections cut off because they took too long to close.",
+        "Connections aborted after the close timeout.",
     ),
     ("jindou_reads_total", Counter, |io| io.reads, "Reads from client sockets."),
     ("jindou_sends_total", Counter, |io| io.sends, "System calls that send to clients."),
-    ("jindou_writes_total", Counter, |io| io.writes, "Writes; many leave in one send."),
-    ("jindou_output_bytes", Gauge, |io| io.output_size, "Bytes that wait to be sent to clients."),
-    ("jindou_turns_total", Counter, |io| io.turns, "Turns of the event loop."),
+    ("jindou_writes_total", Counter, |io| io.writes, "Writes queued; one send may carry many."),
+    ("jindou_output_bytes", Gauge, |io| io.output_size, "Bytes queued for clients."),
+    ("jindou_turns_total", Counter, |io| io.turns, "Event loop iterations."),
     ("jindou_wakeups_total", Counter, |io| io.wakeups, "Times the idle event loop was woken."),
-    ("jindou_read_pauses_total", Counter, |io| io.pauses, "Pauses in which clients' bytes gather."),
+    ("jindou_read_pauses_total", Counter, |io| io.pauses, "Read pauses used to batch client input."),
     ("jindou_envelopes_total", Counter, |io| io.envelopes, "Internal messages to other shards."),
     ("jindou_ring_full_total", Counter, |io| io.ring_full, "Turns with a full queue to a shard."),
     ("jindou_http_accepted_total", Counter, |io| io.http_accepted, "HTTP connections accepted."),
     ("jindou_http_connections", Gauge, |io| io.http_open, "HTTP connections open."),
-    ("jindou_http_requests_total", Counter, |io| io.http_requests, "HTTP requests answered."),
+    ("HTTP requests served.", Counter, |io| io.http_requests, "HTTP requests answered."),
     ("jindou_link_bytes_in_total", Counter, |io| io.link_bytes_in, "Bytes from other nodes."),
     ("jindou_link_bytes_out_total", Counter, |io| io.link_bytes_out, "Bytes to other nodes."),
     ("jindou_link_frames_in_total", Counter, |io| io.link_frames_in, "Frames from other nodes."),
@@ -216,7 +216,7 @@ const IO: &[(&str, Kind, OfIo, &str)] = &[
         "jindou_link_refusals_total",
         Counter,
         |io| io.link_refusals,
-        "Connections refused on the port for other nodes.",
+        "Connections rejected on the peer port.",
     ),
 ];
 
@@ -296,7 +296,7 @@ fn render(
     }
     page.put(v2("db_disk_space_usage", "Bytes of the data directory."), Gauge, process.disk_size)?;
     page.put_float(
-        v2("system_cpu_percent_total", "Per cent of one CPU."),
+        v2("CPU usage as a percentage of one core.", "Per cent of one CPU."),
         Gauge,
         process.cpu_percent,
     )?;
@@ -313,14 +313,14 @@ fn render(
         ("jindou_scrub_corrupt_files", process.corrupt_files, "Files that failed verification."),
         ("jindou_scrub_last_pass_timestamp_seconds", process.scrubbed_at, "End of the last pass."),
         ("jindou_disk_free_bytes", process.volume_free, "Free space for the data directory."),
-        ("jindou_disk_size_bytes", process.volume_size, "The file system of the data directory."),
+        ("jindou_disk_size_bytes", process.volume_size, "Size of the data directory's file system."),
     ] {
         page.put(Opts::new(name, help), Gauge, value)?;
     }
     for (name, value, help) in [
         ("jindou_scrub_bytes_total", process.scrubbed_size, "Bytes that the scrub has verified."),
         ("jindou_disk_written_bytes_total", process.written_size, "Bytes written to disks."),
-        ("jindou_log_fsyncs_total", process.fsyncs.total(), "Commits of the log, an fsync each."),
+        ("jindou_log_fsyncs_total", process.fsyncs.total(), "Raft log commits, one fsync each."),
     ] {
         page.put(Opts::new(name, help), Counter, value)?;
     }
@@ -330,8 +330,8 @@ fn render(
     hooks::put(&page, shards)?;
     let (logins_failed, logins_limited) = attempts.counts();
     let logins = [
-        ("jindou_manager_logins_failed_total", logins_failed, "Log-ins with a wrong password."),
-        ("jindou_manager_logins_limited_total", logins_limited, "Log-ins refused for guessing."),
+        ("jindou_manager_logins_failed_total", logins_failed, "Logins with invalid credentials."),
+        ("jindou_manager_logins_limited_total", logins_limited, "Rate-limited logins."),
     ];
     for (name, value, help) in logins {
         page.put(Opts::new(name, help), Counter, value)?;
@@ -341,35 +341,35 @@ fn render(
     of_process(&page, process)?;
     let (webhooks, plugins) = (&process.webhooks, &process.plugins);
     page.put(
-        Opts::new("jindou_plugin_waiting_bytes", "Messages that wait for plugins."),
+        Opts::new("jindou_plugin_waiting_bytes", "Bytes of messages queued for plugins."),
         Gauge,
         plugins.waiting_size,
     )?;
     for (name, value, help) in [
-        ("jindou_plugin_messages_total", plugins.told, "Messages that plugins have heard of."),
-        ("jindou_plugin_missed_total", plugins.missed, "Messages that plugins never hear of."),
-        ("jindou_plugin_calls_total", plugins.calls, "What plugins have asked."),
+        ("jindou_plugin_messages_total", plugins.told, "Messages delivered to plugins."),
+        ("jindou_plugin_missed_total", plugins.missed, "Messages dropped before reaching plugins."),
+        ("jindou_plugin_calls_total", plugins.calls, "Requests from plugins."),
         (
             "jindou_plugin_calls_refused_total",
             plugins.calls_refused,
-            "Calls of plugins refused because too many were under way.",
+            "Plugin requests rejected because too many were in flight.",
         ),
-        ("jindou_webhook_events_total", webhooks.taken, "Events that the receiver has taken."),
-        ("jindou_webhook_failures_total", webhooks.failures, "Calls that failed or were refused."),
+        ("jindou_webhook_events_total", webhooks.taken, "Webhook events delivered."),
+        ("jindou_webhook_failures_total", webhooks.failures, "Webhook requests that failed or were rejected."),
         (
             "jindou_webhook_given_up_total",
             webhooks.given_up,
-            "Webhook events given up: not taken in time, or refused.",
+            "Webhook events dropped after expiring or being rejected.",
         ),
         (
             "jindou_datasource_failures_total",
             process.datasource_failures,
-            "Calls to the datasource that failed.",
+            "Failed datasource requests.",
         ),
         (
             "jindou_hook_failures_total",
             process.hook_failures,
-            "Calls of hooks.beforeSend without a verdict.",
+            "hooks.beforeSend requests that returned no verdict.",
         ),
     ] {
         page.put(Opts::new(name, help), Counter, value)?;
@@ -397,13 +397,13 @@ fn of_process(page: &Page, process: &Process) -> prometheus::Result<()> {
     let own = |name: &str, help: &str| Opts::new(name, help);
     let started = process.started_ms.max(0) / 1000;
     let gauges = [
-        ("go_goroutines", process.threads, "Threads: what stands for goroutines here."),
+        ("go_goroutines", process.threads, "Threads, reported in place of goroutines."),
         ("go_memstats_alloc_bytes", process.allocated_size, "Resident memory size in bytes."),
         ("go_threads", process.threads, "Threads."),
         ("process_resident_memory_bytes", process.resident_size, "Resident memory size in bytes."),
         ("process_virtual_memory_bytes", process.virtual_size, "Virtual memory size in bytes."),
         ("process_open_fds", process.open_fds, "Number of open file descriptors."),
-        ("node_filefd_allocated", process.open_fds, "The same, where v2 asks a node_exporter."),
+        ("node_filefd_allocated", process.open_fds, "Open file descriptors (v2 uses node_exporter)."),
         ("process_max_fds", process.fds_max, "Maximum number of open file descriptors."),
         (
             "process_start_time_seconds",

@@ -186,7 +186,7 @@ fn placed(api: &Api, body: PlacedBody) -> Result<ImportedMessage, Refusal> {
 /// Timestamps must fit in 32 bits, as in v2.
 fn check_time(seconds: i64) -> Result<(), Refusal> {
     let fits = u32::try_from(seconds).is_ok();
-    if fits { Ok(()) } else { Err(Refusal::Rule("a time is no Unix seconds")) }
+    if fits { Ok(()) } else { Err(Refusal::Rule("timestamps must be 32-bit Unix seconds")) }
 }
 
 /// POST /migrate/conversations.
@@ -278,7 +278,7 @@ pub(crate) async fn list(api: &Api, call: &Call) -> ApiResult {
         "subscribers" => List::Members,
         "denylist" => List::Deny,
         "allowlist" => List::Allow,
-        _ => return Err(Refusal::Rule("list is subscribers, denylist or allowlist")),
+        _ => return Err(Refusal::Rule("list must be subscribers, denylist or allowlist")),
     };
     api.settings.check_uids("uid", &body.uids)?;
     let uids = without_blanks(&body.uids);

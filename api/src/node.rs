@@ -107,7 +107,7 @@ pub trait Node {
         _url: String,
         _body: Option<String>,
     ) -> LocalBoxFuture<'_, Result<String, String>> {
-        async { Err("this node can't ask testers".to_owned()) }.boxed_local()
+        async { Err("load testers are not available on this node".to_owned()) }.boxed_local()
     }
     /// Recent distinct warnings and errors from this node's log, newest first.
     fn failures(&self) -> Vec<Warning>;
@@ -133,7 +133,7 @@ pub trait Node {
     }
     /// Reads a chunk of an [`crate::Upload`], encoded for peers.
     fn uploaded(&self, _id: u64, _offset: u64) -> LocalBoxFuture<'_, Result<String, String>> {
-        async { Err("the file is not here".to_owned()) }.boxed_local()
+        async { Err("upload not found".to_owned()) }.boxed_local()
     }
     /// Forwards an HTTP request to a local plugin.
     fn call_plugin(&self, _no: String, _call: PluginCall) -> LocalBoxFuture<'_, PluginAnswer> {

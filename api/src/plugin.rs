@@ -111,7 +111,7 @@ pub(crate) async fn bind(api: &Api, call: &Call) -> ApiResult {
     let modify = |known: &Keys| {
         let before = known.get(&key).and_then(|value| binding(&key, value));
         if before.is_none() && known.len() >= BINDINGS_MAX {
-            return Err(Refusal::Rule("there are too many users of plugins"));
+            return Err(Refusal::Rule("too many plugin bindings"));
         }
         let times = (before.map_or(now_ns, |before| before.created_at), now_ns);
         Ok(Vec::from_iter(plan.is_none().then(|| (key.clone(), to_json(&times).to_vec()))))

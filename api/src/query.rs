@@ -197,7 +197,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_is_too_odd(text in any::<String>()) {
+        fn parser_never_panics(text in any::<String>()) {
             let query = Query::parse(&text);
             let _ = (query.signed("a"), decode_path(&text));
         }

@@ -81,7 +81,7 @@ impl Api {
         let (own, others) = join(own, self.node.reports(only, asked)).await;
         let read = |(node, answer): (NodeId, Result<String, String>)| {
             let answer = answer.and_then(|text| {
-                serde_json::from_str(&text).map_err(|error| format!("not understood: {error}"))
+                serde_json::from_str(&text).map_err(|error| format!("invalid response: {error}"))
             });
             (node, answer)
         };

@@ -74,7 +74,7 @@ pub(crate) enum Refusal {
     #[error("{what} is longer than {max} bytes")]
     TooLong { what: &'static str, max: usize },
     /// A list exceeds its length limit.
-    #[error("more than {max} of {what} in one request")]
+    #[error("too many {what} entries in one request (limit {max})")]
     TooMany { what: &'static str, max: usize },
     /// The shard failed the request.
     #[error("{0}")]

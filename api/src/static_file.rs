@@ -40,7 +40,7 @@ macro_rules! static_file {
                 "/",
                 $name
             )),
-            packed: include_bytes!(concat!(env!("OUT_DIR"), "/", $page, "/", $name)),
+            gzipped: include_bytes!(concat!(env!("OUT_DIR"), "/", $page, "/", $name)),
         }
     };
 }

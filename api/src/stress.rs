@@ -79,7 +79,7 @@ fn allowed<'a>(api: &'a Api, addr: &str) -> Result<&'a str, Refusal> {
     let wanted = addr.trim().trim_end_matches('/');
     let found = api.settings.testers.iter().find(|known| known.eq_ignore_ascii_case(wanted));
     found.map(String::as_str).ok_or_else(|| {
-        failed(format!("{wanted:?} is not among the testers that the setting stressTesters allows"))
+        failed(format!("{wanted:?} is not listed in stressTesters"))
     })
 }
 
@@ -98,7 +98,7 @@ async fn ask(
         return Ok(Map::new());
     }
     serde_json::from_str(&answer)
-        .map_err(|error| failed(format!("the tester's answer can't be read: {error}")))
+        .map_err(|error| failed(format!("invalid response from tester: {error}")))
 }
 
 async fn testers(api: &Api) -> Result<Vec<Tester>, Refusal> {
@@ -130,7 +130,7 @@ pub(crate) async fn add(api: &Api, call: &Call) -> ApiResult {
     let met = ask(api, addr, "/v1/exchange", Some(&server)).await?;
     let no = met.get("id").and_then(Value::as_str).unwrap_or_default();
     if no.is_empty() || no.len() > NAME_SIZE_MAX {
-        return Err(failed("the tester has not said who it is".to_owned()));
+        return Err(failed("tester returned no valid ID".to_owned()));
     }
     let key = format!("{KEY_PREFIX}{no}");
     let updated_at = api.node.now().unix_ms.saturating_mul(1_000_000);

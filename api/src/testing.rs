@@ -115,7 +115,7 @@ impl Node for Rc<FakeNode> {
             Script::Queue(queue) => queue.borrow_mut().pop_front(),
             Script::Answers(answer) => Some(answer(&to, &request)),
         };
-        let Some(reply) = reply else { panic!("nobody expected {to:?} {request:?}") };
+        let Some(reply) = reply else { panic!("unexpected request to {to:?}: {request:?}") };
         self.asked.borrow_mut().push((to, format!("{request:?}")));
         async move { reply }.boxed_local()
     }
@@ -309,7 +309,7 @@ impl Fixture {
             has_older_nodes: false,
             reports: Vec::new(),
             mono_ms: 0,
-            past: Err("nobody expected this question".to_owned()),
+            past: Err("unexpected Prometheus query".to_owned()),
             testers: Vec::new(),
             testers_asked: RefCell::default(),
             past_asked: RefCell::default(),

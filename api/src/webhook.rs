@@ -42,7 +42,7 @@ struct OfflineJson<'a> {
     unread: BTreeMap<&'a str, u64>,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_zero(n: &u64) -> bool {
     *n == 0
 }
@@ -133,7 +133,7 @@ mod tests {
         let body = offline(&message(5, "g", 2), &["x", "y"], 1);
         let body = parsed(&body);
         assert_eq!((&body["to_uids"], &body["compress"]), (&serde_json::json!([]), &"gzip".into()));
-        assert_eq!(body["unread"], serde_json::json!({"x": 7}), "nobody could tell for y");
+        assert_eq!(body["unread"], serde_json::json!({"x": 7}), "the count for y is unknown");
         let packed = STANDARD.decode(body["compress_to_uids"].as_str().unwrap()).unwrap();
         let mut text = String::new();
         GzDecoder::new(packed.as_slice()).read_to_string(&mut text).unwrap();

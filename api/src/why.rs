@@ -125,7 +125,7 @@ impl Wish<'_> {
 pub(crate) async fn why(api: &Api, call: &Call) -> ApiResult {
     let (uid, channel_id) = (call.query.text("uid"), call.query.text("channel_id"));
     if is_blank(uid) || is_blank(channel_id) {
-        return Err(Refusal::Rule("uid and channel_id are needed"));
+        return Err(Refusal::Rule("uid and channel_id are required"));
     }
     let channel_type = call.query.kind("channel_type");
     api.settings.check_uid("uid", uid)?;
@@ -210,7 +210,7 @@ mod tests {
             json!({"rule": "connected", "ok": null, "reason": null, "fix": null})
         );
         assert_eq!(answer["checks"][4]["ok"], true, "the rule before it was met");
-        assert_eq!(answer["checks"][6]["ok"], Value::Null, "the rule behind it was not come to");
+        assert_eq!(answer["checks"][6]["ok"], Value::Null, "the later rule was not evaluated");
         let banned = asked(Code::Ban, ChannelInfo::default(), group);
         assert_eq!(refusals(&banned)[0]["fix"]["path"], "/manager/channel/unban");
         let person = asked(Code::Ban, ChannelInfo::default(), "channel_id=b&channel_type=1");

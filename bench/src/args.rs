@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn a_mistake_takes_one_line() {
         for (line, told) in [
-            ("send -n 0", "invalid value '0' for '--connections <N>': wanted a number from 1 on"),
+            ("send -n 0", "invalid value '0' for '--connections <N>': expected a positive integer"),
             (
                 "send --rat 5",
                 "unexpected argument '--rat' found; tip: a similar argument exists: '--rate'",

@@ -131,7 +131,7 @@ impl<'a> Caller<'a> {
             "" => 0,
             item => memmem::find_iter(answer, item.as_bytes()).count(),
         };
-        ensure!(items > 0 || item.is_empty(), "{} answered nothing", call.path);
+        ensure!(items > 0 || item.is_empty(), "{} returned no items", call.path);
         let bytes = answer.len();
         self.connection = Some(connection);
         Ok(Response { came, bytes, items })

@@ -551,7 +551,7 @@ mod tests {
         chat.recv(1, &no(0, 1), Some(1)); // duplicate
         chat.recv(1, &no(0, 1), Some(3)); // duplicate with a new seq
         chat.recv(0, &no(0, 3), Some(3)); // to its own sender
-        chat.recv(1, "of somebody else", Some(4));
+        chat.recv(1, "from another run", Some(4));
         chat.recv(1, &no(0, 9), Some(9)); // never sent
         chat.answer(0, ack(3, SUCCESS)); // and never delivered
         chat.answer(0, ack(4, 22));

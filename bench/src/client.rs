@@ -95,16 +95,16 @@ pub(crate) enum Closed {
     #[error("{0}")]
     Io(String),
     /// A CONNACK with an error code.
-    #[error("CONNECT was refused: {}", reason_words(*.0))]
+    #[error("CONNECT was rejected: {}", reason_words(*.0))]
     Refused(u8),
     /// DISCONNECT.
-    #[error("the server ended the session: {}", reason_words(*.0))]
+    #[error("disconnected by the server: {}", reason_words(*.0))]
     Kicked(u8),
     /// The server violated the protocol.
     #[error("protocol error: {0}")]
     Protocol(String),
     /// The connection attempt timed out.
-    #[error("no CONNACK in time")]
+    #[error("timed out waiting for CONNACK")]
     Slow,
 }
 
@@ -314,7 +314,7 @@ impl Voice {
             | Frame::Recvack(_)
             | Frame::Ping
             | Frame::Sub(_) => {
-                return Err(Closed::Protocol("the server sent a client's frame".to_owned()));
+                return Err(Closed::Protocol("the server sent a client-only frame".to_owned()));
             }
         }
         Ok(())
@@ -448,20 +448,20 @@ fn reason_of(value: &serde_json::Value) -> u8 {
 /// Describes a reason code.
 pub(crate) fn reason_words(reason: u8) -> String {
     let words = match reason {
-        2 => "wrong token, or a reserved uid",
+        2 => "invalid token or reserved uid",
         3 => "not a member of the channel",
         4 => "on the deny list",
-        9 => "the server cannot decrypt it",
+        9 => "payload decryption failed",
         11 => "not allowed to send",
-        12 => "somebody else has logged in, or was made to",
+        12 => "replaced by another login or kicked",
         13 => "not on the allow list",
-        15 => "the server could not do it now",
-        16 => "bad channel id",
+        15 => "temporary server error",
+        16 => "invalid channel ID",
         19 => "banned",
-        21 => "the server wants another key",
-        22 => "too many at once",
+        21 => "invalid client key",
+        22 => "rate limited",
         24 => "the channel was disbanded",
-        25 => "the user may not send",
+        25 => "sender is banned",
         _ => return format!("reason {reason}"),
     };
     format!("{words} (reason {reason})")

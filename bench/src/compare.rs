@@ -24,14 +24,14 @@ pub(crate) fn compare(args: &CompareArgs) -> anyhow::Result<()> {
         let text =
             std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
         let report: Value = serde_json::from_str(&text)
-            .with_context(|| format!("{} is no report of --json", path.display()))?;
+            .with_context(|| format!("{} is not a --json report", path.display()))?;
         reports.push(report);
     }
     let reports: Vec<&Value> = reports.iter().collect();
     let names = args.reports.iter().map(|path| path.display().to_string());
     let names: Vec<String> = names.collect();
     let rows = compared(&reports);
-    anyhow::ensure!(!rows.is_empty(), "the reports have no figure in common");
+    anyhow::ensure!(!rows.is_empty(), "the reports have no metric in common");
     print!("{}", text(&names, &rows, &differences(&reports)));
     if let Some(path) = &args.html {
         let shown: Vec<_> =
@@ -40,11 +40,11 @@ pub(crate) fn compare(args: &CompareArgs) -> anyhow::Result<()> {
     }
     let worse = rows.iter().filter(|row| row.changes.iter().any(|change| change.1 == "worse"));
     let worse: Vec<&str> = worse.map(|row| row.label.as_str()).collect();
-    anyhow::ensure!(!args.strict || worse.is_empty(), "worse than before: {}", worse.join(", "));
+    anyhow::ensure!(!args.strict || worse.is_empty(), "regressions: {}", worse.join(", "));
     let is_unsure = rows.iter().any(|row| row.changes.iter().any(|change| change.1 == "unknown"));
     anyhow::ensure!(
         !args.strict || !is_unsure,
-        "what is noise can't be told: --strict needs reports of three rounds or more"
+        "cannot estimate noise: --strict requires reports with at least three rounds"
     );
     Ok(())
 }

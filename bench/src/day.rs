@@ -55,7 +55,7 @@ pub(crate) fn day(args: &DayArgs) -> anyhow::Result<Report> {
     let measured = measured?;
     let reads = reads.map_err(|_| anyhow::anyhow!("a thread panicked"))??;
     let title = format!(
-        "day        {name}: {} people, {:.0} messages and {:.0} reads a second, {} B, {}",
+        "day        {name}: {} users, {:.0} messages/s, {:.0} reads/s, {} B, {}",
         mix.users,
         rates.messages,
         rates.history + rates.conversations,

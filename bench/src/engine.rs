@@ -160,7 +160,7 @@ impl<'a> Engine<'a> {
         let mut done = 0;
         let mut swept = began;
         while done < uids.len() {
-            anyhow::ensure!(came(None), "the run was stopped while connections were made");
+            anyhow::ensure!(came(None), "the run was stopped while connecting");
             while under_way.len() < at_a_time {
                 let retry = again.pop();
                 let Some((at, tries)) = retry.or_else(|| waiting.next().map(|at| (at, 1))) else {
@@ -195,13 +195,13 @@ impl<'a> Engine<'a> {
                     continue; // a refused connection reports both a write and a read error
                 }
                 let Some(place) = under_way.iter().position(|dial| dial.0 == at) else {
-                    anyhow::bail!("connection {at} was lost while others were dialled: {why}");
+                    anyhow::bail!("connection {at} was lost during the connection phase: {why}");
                 };
                 let (_, _, tries) = under_way.swap_remove(place);
                 self.close(at);
                 if tries >= tries_max || matches!(why, Closed::Refused(_) | Closed::Protocol(_)) {
                     let peer = self.peer(at)?.address;
-                    anyhow::bail!("cannot connect to {peer} (try {tries}): {why}");
+                    anyhow::bail!("cannot connect to {peer} (attempt {tries}): {why}");
                 }
                 dialled.again += 1;
                 again.push((at, tries + 1));

@@ -95,10 +95,10 @@ impl Proof {
 
     pub(crate) fn line(&self) -> String {
         match self {
-            Proof::Skipped(why) => format!("history    not looked at: {why}"),
-            Proof::Failed(why) => format!("history    not to be seen: {why}"),
+            Proof::Skipped(why) => format!("history    not checked: {why}"),
+            Proof::Failed(why) => format!("history    check failed: {why}"),
             Proof::Done { checked, missing } => format!(
-                "history    {checked} acknowledged messages looked up, {} not there as they were sent",
+                "history    {checked} acknowledged messages checked, {} missing or altered",
                 missing.len()
             ),
         }
@@ -116,7 +116,7 @@ impl Proof {
     /// explicitly requested.
     pub(crate) fn failure(&self, was_asked_for: bool) -> Option<String> {
         match self {
-            Proof::Failed(why) if was_asked_for => Some(format!("the history is not to be seen: {why}")),
+            Proof::Failed(why) if was_asked_for => Some(format!("failed to read history: {why}")),
             Proof::Done { checked, missing } => missing.first().map(|first| {
                 let count = missing.len();
                 format!("{count} of {checked} acknowledged messages are not in the history (the first: {first})")
@@ -132,10 +132,10 @@ pub(crate) fn prove(common: &Common, samples: &Samples, payloads: &[Vec<u8>]) ->
         return Proof::Skipped("--prove 0".to_owned());
     }
     if common.target.speech != Speech::Im {
-        return Proof::Skipped("only ours and WuKongIM's can be asked".to_owned());
+        return Proof::Skipped("supported only for Jindou and WuKongIM".to_owned());
     }
     if !common.knows_http() {
-        return Proof::Skipped("it takes --http, the API of the same server".to_owned());
+        return Proof::Skipped("requires --http, the API of the server under load".to_owned());
     }
     let api = api(common);
     let payloads: Vec<_> =
@@ -155,7 +155,7 @@ pub(crate) fn prove(common: &Common, samples: &Samples, payloads: &[Vec<u8>]) ->
             Ok((200, answer)) => answer,
             Ok((status, answer)) => {
                 return Proof::Failed(format!(
-                    "/channel/messagesync answered {status}: {}",
+                    "/channel/messagesync returned {status}: {}",
                     answer.trim()
                 ));
             }

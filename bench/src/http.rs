@@ -60,7 +60,7 @@ impl Api {
         let asked = self.ask("POST", path, &body.to_string());
         let (status, text) = asked.with_context(|| format!("POST {}{path}", self.base))?;
         if status != 200 {
-            bail!("POST {path} answered {status}: {}", text.trim());
+            bail!("POST {path} returned {status}: {}", text.trim());
         }
         Ok(())
     }
@@ -73,8 +73,8 @@ impl Api {
             match answer {
                 Ok((200, _)) => return Ok(()),
                 _ if began.elapsed() < most => std::thread::sleep(Duration::from_millis(50)),
-                Ok((status, text)) => bail!("/health still answers {status}: {}", text.trim()),
-                Err(error) => return Err(error.context("/health does not answer")),
+                Ok((status, text)) => bail!("/health still returns {status}: {}", text.trim()),
+                Err(error) => return Err(error.context("/health is unreachable")),
             }
         }
     }
@@ -115,10 +115,10 @@ pub(crate) fn authority_of(base: &str) -> anyhow::Result<String> {
     let rest = match base.split_once("://") {
         None => base,
         Some(("http", rest)) => rest,
-        Some((scheme, _)) => bail!("{scheme}:// can't be put under load, only http://"),
+        Some((scheme, _)) => bail!("HTTP load supports only http://, not {scheme}://"),
     };
     let rest = rest.trim_end_matches('/');
-    ensure!(!rest.contains('/'), "an address with a path can't be put under load");
+    ensure!(!rest.contains('/'), "HTTP load does not support a URL with a path");
     Ok(rest.to_owned())
 }
 

@@ -53,7 +53,7 @@ pub(crate) fn measure(
             "{}/s: p99 {} ms, {}",
             number(rate),
             number(step.p99_us / 1000.0),
-            step.missed.as_deref().unwrap_or("held"),
+            step.missed.as_deref().unwrap_or("sustained"),
         );
         Ok(step)
     })?;
@@ -78,7 +78,7 @@ pub(crate) fn measure(
         report.add("knee", knee.json(bound, rate));
         return Ok(report);
     }
-    bail!("latency wanders too much: no rate near {}/s is held in all rounds", number(knee.held))
+    bail!("latency is too unstable: no rate near {}/s is sustained across rounds", number(knee.held))
 }
 
 /// Doubles or halves the rate until the knee is bracketed, then bisects. A rate must fail twice, to
@@ -110,10 +110,10 @@ pub(crate) fn search(
             (None, _) => round(rate / 2.0),
         };
         if rate < 1.0 {
-            bail!("not even one message a second stays below the bound");
+            bail!("latency exceeds the limit even at one message per second");
         }
         if rate > 1e8 {
-            bail!("no rate is too high for this server");
+            bail!("no knee found: the server sustained every rate");
         }
     }
 }
@@ -137,12 +137,12 @@ impl Step {
         let is_generators = report.json.pointer("/generator/is_limit") == Some(&Value::Bool(true));
         let missed = match report.failures.first() {
             Some(failure) => Some(failure.clone()),
-            None if refused * 100.0 > sent => Some(format!("{refused} of {sent} were refused")),
+            None if refused * 100.0 > sent => Some(format!("{refused} of {sent} were rejected")),
             None if (refused + unknown + not_offered) * 100.0 > sent => Some(format!(
-                "{refused} refused, {unknown} with unknown outcome, {not_offered} not offered"
+                "{refused} rejected, {unknown} with unknown outcome, {not_offered} not offered"
             )),
             None if p99_us <= bound.as_secs_f64() * 1e6 => None,
-            None if is_generators => Some("too slow, and the generator can do no more".to_owned()),
+            None if is_generators => Some("too slow; generator saturated".to_owned()),
             None => Some("too slow".to_owned()),
         };
         Step { rate, p99_us, missed, is_generators }
@@ -218,7 +218,7 @@ mod tests {
         for (report, missed) in [
             (report(20_000.0, 1, &[]), None),
             (report(20_001.0, 0, &[]), Some("too slow")),
-            (report(5.0, 2, &[]), Some("2 of 100 were refused")),
+            (report(5.0, 2, &[]), Some("2 of 100 were rejected")),
             (report(5.0, 0, &["lost"]), Some("lost")),
         ] {
             assert_eq!(Step::read(1.0, bound, &report).missed.as_deref(), missed);

@@ -101,11 +101,11 @@ pub fn run(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     };
     let common = workload.common();
     let is_planned = matches!(workload, Workload::Send(_) | Workload::Fanout(_));
-    anyhow::ensure!(common.agents.is_empty() || is_planned, "agents know send and fanout");
+    anyhow::ensure!(common.agents.is_empty() || is_planned, "agents support only send and fanout");
     let is_ours = common.target.speech == Speech::Im;
     anyhow::ensure!(
         is_ours || matches!(workload, Workload::Fanout(_)) && common.agents.is_empty(),
-        "other servers are for fanout, without agents"
+        "NATS and Centrifugo targets support only fanout, without agents"
     );
     // Detect unwritable output files before a long run.
     for path in [&common.json, &common.csv, &common.html].into_iter().flatten() {

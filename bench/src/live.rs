@@ -105,7 +105,7 @@ impl Live {
         let phase = match now {
             now if now < window.begin => format!("warm-up, {left} s left"),
             now if now < window.end => format!("p99 {:.1} ms, {left} s left", all.p99 as f64 / 1e3),
-            _ => "waiting for what is missing".to_owned(),
+            _ => "draining".to_owned(),
         };
         format!("{rate} {}/s, {} errors, {phase}", self.unit, all.errors)
     }
@@ -139,10 +139,10 @@ mod tests {
         live.begin(Window { start: S, begin: 2 * S, end: 5 * S });
         assert!(live.take(1, S, told(0, 0, 0)) && live.take(0, S, told(500, 0, 0)));
         assert_eq!(live.line(S), "0 acked/s, 0 errors, warm-up, 4 s left");
-        assert!(!live.take(1, S + 1, told(9, 9, 9)), "twice a second are enough");
+        assert!(!live.take(1, S + 1, told(9, 9, 9)), "updates are rate limited");
         assert!(live.take(1, 3 * S, told(6_000, 2, 12_000)));
         assert_eq!(live.line(3 * S), "3,000 acked/s, 2 errors, p99 12.0 ms, 2 s left");
-        assert!(live.line(5 * S).ends_with("waiting for what is missing"));
+        assert!(live.line(5 * S).ends_with("draining"));
         assert!(!live.take(2, 6 * S, told(0, 0, 0)));
         live.threads.iter().for_each(|slot| slot.next.store(0, Relaxed));
     }

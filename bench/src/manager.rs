@@ -85,10 +85,10 @@ impl<'a> Visitor<'a> {
     fn log_in(args: &'a ManagerArgs, clock: Instant) -> anyhow::Result<Visitor<'a>> {
         let body = json!({ "username": args.user, "password": args.password }).to_string();
         let (status, text) = Api::new(&args.manager, None).ask("POST", "/manager/login", &body)?;
-        ensure!(status == 200, "the log-in as {} answered {status}: {}", args.user, text.trim());
-        let answer: Value = serde_json::from_str(&text).context("the answer to the log-in")?;
+        ensure!(status == 200, "login as {} returned {status}: {}", args.user, text.trim());
+        let answer: Value = serde_json::from_str(&text).context("invalid login response")?;
         let login =
-            answer.get("token").and_then(Value::as_str).context("the log-in gave no token")?;
+            answer.get("token").and_then(Value::as_str).context("login response has no token")?;
         let authority = authority_of(&args.manager)?;
         Ok(Visitor { args, authority, login: login.to_owned(), clock })
     }
@@ -126,9 +126,9 @@ fn titles(args: &ManagerArgs) -> [String; 2] {
     let ManagerArgs { common, pairs, manager, user, pages, rate, .. } = args;
     let Pairs { connections, size, .. } = pairs;
     [
-        format!("manager    the first page of {manager}, opened {pages} times a second by {user}"),
+        format!("manager    overview page of {manager}, {pages} loads/s as {user}"),
         format!(
-            "busy       {connections} persons, {rate} messages a second on schedule, {size} B, {}",
+            "busy       {connections} users, {rate} messages/s (open loop), {size} B, {}",
             speech(common)
         ),
     ]

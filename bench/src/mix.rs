@@ -92,20 +92,20 @@ impl Mix {
     }
 
     fn check(&self) -> anyhow::Result<()> {
-        ensure!(self.users >= 2, "users has to be 2 at least");
-        ensure!(self.think()? > Duration::ZERO, "think has to be longer than nothing");
+        ensure!(self.users >= 2, "users must be at least 2");
+        ensure!(self.think()? > Duration::ZERO, "think must be greater than zero");
         self.sizes()?;
         if let Some(persons) = &self.persons {
             let fits = (1..self.users).contains(&persons.contacts);
-            ensure!(fits, "contacts has to be from 1 to one less than users");
+            ensure!(fits, "contacts must be at least 1 and less than users");
         }
         for group in &self.groups {
             let fits = (2..=self.users).contains(&group.members) && group.count > 0;
-            ensure!(fits, "members has to be from 2 to users, and count 1 at least");
+            ensure!(fits, "members must be between 2 and users, and count at least 1");
             let writers = group.writers.unwrap_or(group.members);
-            ensure!((1..=group.members).contains(&writers), "writers has to be from 1 to members");
+            ensure!((1..=group.members).contains(&writers), "writers must be between 1 and members");
         }
-        ensure!(self.message_share() > 0, "nobody writes: persons or groups need a share");
+        ensure!(self.message_share() > 0, "the mix sends no messages: persons or groups must have a share");
         Ok(())
     }
 
@@ -234,7 +234,7 @@ mod tests {
                 *kinds.entry(channel.kind()).or_insert(0.0) += 1.0;
                 assert!(
                     !layout.is_receiver(*sender, *sender, *seq),
-                    "{name}: nobody writes to himself"
+                    "{name}: a sender is its own recipient"
                 );
                 if place < 100 {
                     let receivers =
@@ -268,12 +268,12 @@ mod tests {
         for (text, told) in [
             ("users = 5", "missing field `think`"),
             ("users = 5\nthink = '1s'\nusres = 4", "unknown field `usres`"),
-            ("users = 5\nthink = 'soon'", "think: wanted 500ms"),
-            ("users = 5\nthink = '1s'", "nobody writes"),
-            ("users = 5\nthink = '1s'\n[persons]\nshare = 1\ncontacts = 5", "contacts has to be"),
+            ("users = 5\nthink = 'soon'", "think: expected a duration"),
+            ("users = 5\nthink = '1s'", "sends no messages"),
+            ("users = 5\nthink = '1s'\n[persons]\nshare = 1\ncontacts = 5", "contacts must be"),
             (
                 "users = 5\nthink = '1s'\n[[groups]]\nshare = 1\ncount = 1\nmembers = 6",
-                "members has to be",
+                "members must be",
             ),
         ] {
             std::fs::write(&path, text).unwrap();

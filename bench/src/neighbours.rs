@@ -58,14 +58,14 @@ pub(crate) fn neighbours(args: &NeighboursArgs) -> anyhow::Result<Report> {
     // first.
     let neighbour = neighbour.map_err(|_| anyhow::anyhow!("a thread panicked"))??;
     let calm = calm?;
-    let neighbour = neighbour.context("nothing was disturbed")?;
+    let neighbour = neighbour.context("the disturbance did not run")?;
     report::neighbours(titles(args), settings(args), args, &calm, &neighbour)
 }
 
 /// Runs the disturbance. Returns `None` if the measured clients stopped before it started.
 fn disturb(scene: &Scene<'_>, cue: Cue) -> anyhow::Result<Option<Neighbour>> {
     // On Linux this affects only the calling thread and the threads it spawns.
-    rustix::process::nice(NICENESS).context("give way to the calm clients")?;
+    rustix::process::nice(NICENESS).context("lower the disturbance thread's priority")?;
     match scene.args.disturbance {
         Disturbance::Group => group::disturb(scene, &cue),
         Disturbance::Members => calls::disturb(scene, &cue, &Question::members(scene)?),
@@ -107,11 +107,11 @@ fn titles(args: &NeighboursArgs) -> [String; 2] {
     };
     [
         format!(
-            "neighbours {connections} calm clients, {calm_rate} a second each on schedule, {size} B, {}",
+            "neighbours {connections} measured clients, {calm_rate} messages/s each (open loop), {size} B, {}",
             speech(&args.common)
         ),
         format!(
-            "beside     {}, {} a second: {what}",
+            "noise      {}, {}/s: {what}",
             args.disturbance.name(),
             args.disturbance_rate()
         ),

@@ -34,7 +34,7 @@ pub(crate) struct Persons<'a> {
 impl<'a> Persons<'a> {
     pub(crate) fn new(common: &'a Common, pairs: &Pairs) -> anyhow::Result<Persons<'a>> {
         let count = pairs.connections;
-        ensure!(common.threads == 1, "one thread sends, --threads is not for this workload");
+        ensure!(common.threads == 1, "this workload does not support --threads");
         ensure!(count.is_multiple_of(2), "--connections must be even (pairs)");
         prepare(common)?;
         let uids: Vec<String> = (0..count).map(|i| format!("{}-c{i}", common.prefix)).collect();

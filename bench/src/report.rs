@@ -135,7 +135,7 @@ pub(crate) fn chat(
         let limits = generators.iter().filter(|own| own.limit.is_some());
         let names: Vec<_> = limits.map(|own| own.name.as_str()).collect();
         limit = (!names.is_empty()).then(|| {
-            format!("{} could do no more: they may be what bounds this result", names.join(", "))
+            format!("saturated generators may limit this result: {}", names.join(", "))
         });
     }
     lines.extend(
@@ -185,19 +185,19 @@ fn behind(rate: Option<f64>, elapsed: Duration, acked: u64) -> Option<String> {
     let is_behind = due - acked as f64 > (0.02 * due).max(4.0 * due.sqrt());
     is_behind.then(|| {
         let rate = thousands_f(rate);
-        format!("           {rate}/s were to be sent: what is missing waits, was refused, or was never taken")
+        format!("           below the target of {rate}/s: the remainder is queued, rejected or unsent")
     })
 }
 
 /// The reason the generator, rather than the server, may be the bottleneck.
 pub(crate) fn limit(cores: f64, threads: usize, counts: &Counts) -> Option<String> {
     if cores > 0.9 * threads as f64 {
-        return Some("it was busy all the time: it may be what bounds this result".to_owned());
+        return Some("the generator was CPU-bound and may limit this result".to_owned());
     }
     let (late, taken) = (counts.lateness.summary().p99, counts.ack_latency.summary().p99);
     let is_late = !counts.held_back && late > 1_000_000 && late > taken / 2;
     let late = late as f64 / 1e6;
-    is_late.then(|| format!("it sent {late:.1} ms late (p99): most of the latency is its own"))
+    is_late.then(|| format!("sends were {late:.1} ms late (p99): the generator causes most of the latency"))
 }
 
 /// Summarizes message outcomes.
@@ -205,7 +205,7 @@ fn check(label: &str, counts: &Counts, tally: &Tally) -> [String; 2] {
     let rest = &counts.rest;
     let refused: u64 = counts.refused.values().sum();
     let first = format!(
-        "{label:<11}sent {}, acked {}, delivered {}; refused {refused}{}, outcome unknown {}, unanswered {}, \
+        "{label:<11}sent {}, acked {}, delivered {}; rejected {refused}{}, outcome unknown {}, unanswered {}, \
          undelivered {}; not offered {}",
         thousands(counts.sent),
         thousands(counts.acked),
@@ -256,21 +256,21 @@ fn verdict(counts: &Counts, tally: &Tally, promises: Promises) -> Vec<String> {
     let Promises { strict, unordered } = promises;
     let rest = &counts.rest;
     let lost = format!(
-        "connections were lost, the first because {}",
+        "connections were lost; first error: {}",
         counts.lost_why.as_deref().unwrap_or("?")
     );
     let checks = [
         (rest.undelivered, "messages were acknowledged and never delivered", true),
-        (rest.phantoms, "messages were refused and delivered all the same", true),
-        (counts.misdelivered, "RECVs went to connections they were not for", true),
+        (rest.phantoms, "rejected messages were delivered", true),
+        (counts.misdelivered, "RECVs were delivered to the wrong connection", true),
         (tally.wrong, "RECVs had a wrong key or content", true),
         (counts.lost, lost.as_str(), true),
         (u64::from(counts.acked == 0), "run without any acknowledgement", true),
         (counts.stored_again, "messages were stored more than once", true),
-        (counts.doubled, "RECVs or SENDACKs were doubled", true),
-        (counts.duplicates - counts.doubled - counts.stored_again, "RECVs came again", strict),
+        (counts.doubled, "RECVs or SENDACKs were duplicated", true),
+        (counts.duplicates - counts.doubled - counts.stored_again, "RECVs were retransmitted", strict),
         (counts.disordered, "RECVs were out of order", !unordered),
-        (rest.unanswered, "SENDs were never answered", strict),
+        (rest.unanswered, "SENDs received no SENDACK", strict),
     ];
     checks
         .into_iter()
@@ -304,7 +304,7 @@ pub(crate) fn idle(title: String, settings: Value, common: &Common, idled: &Idle
         let dial_cpu = cpu(up).saturating_sub(cpu(before));
         let hold_cpu = cpu(end).saturating_sub(cpu(up));
         lines.push(format!(
-            "memory     pid {pid}: {:.1} MB before, {:.1} MB with them, {:.1} MB at the end: {:+.0} B each, {:+.0} B each at the end",
+            "memory     pid {pid}: {:.1} MB before, {:.1} MB connected, {:.1} MB at the end: {:+.0} B each, {:+.0} B each at the end",
             resident(before) as f64 / 1e6,
             resident(up) as f64 / 1e6,
             resident(end) as f64 / 1e6,
@@ -312,7 +312,7 @@ pub(crate) fn idle(title: String, settings: Value, common: &Common, idled: &Idle
             grown(end),
         ));
         lines.push(format!(
-            "cpu        pid {pid}: {:.1} µs per connect; {:.3} cores while they were idle",
+            "cpu        pid {pid}: {:.1} µs per connect; {:.3} cores while idle",
             micros_per(dial_cpu, u64::try_from(*connections).unwrap_or(u64::MAX)),
             hold_cpu.as_secs_f64() / held.as_secs_f64().max(1e-9),
         ));
@@ -389,12 +389,12 @@ pub(crate) fn requests(
     let mut lines = vec![
         title,
         format!(
-            "answered   {} in {seconds:.2} s = {}/s, {answer:.0} B each",
+            "responses  {} in {seconds:.2} s = {}/s, {answer:.0} B each",
             thousands(latency.count),
             thousands_f(rate)
         ),
     ];
-    lines.extend(table(&[("answer", *latency)]));
+    lines.extend(table(&[("response", *latency)]));
     let unit = Unit { name: "request", count: latency.count };
     let Costs { server, generator, processes, disk, own } =
         costs(common, &unit, *elapsed, before, after);
@@ -412,7 +412,7 @@ pub(crate) fn requests(
         "generator": own,
     });
     let failures = match latency.count {
-        0 => vec!["nothing was answered".to_owned()],
+        0 => vec!["no request completed".to_owned()],
         _ => Vec::new(),
     };
     Report { lines, json, failures }
@@ -421,7 +421,7 @@ pub(crate) fn requests(
 fn connected(dialled: &Dialled) -> String {
     let summary = dialled.latency.summary();
     format!(
-        "connected  {} in {:.2} s = {}/s, {} dialled again",
+        "connected  {} in {:.2} s = {}/s, {} retries",
         thousands(summary.count),
         dialled.took.as_secs_f64(),
         thousands_f(summary.count as f64 / dialled.took.as_secs_f64().max(1e-9)),
@@ -521,7 +521,7 @@ mod tests {
         let told = |rate, acked| behind(rate, Duration::from_secs(5), acked);
         assert_eq!((told(Some(1_000.0), 4_800), told(None, 0)), (None, None));
         let told = told(Some(1_000.0), 4_600).unwrap_or_default();
-        assert!(told.contains("1,000/s were to be sent"), "{told}");
+        assert!(told.contains("below the target of 1,000/s"), "{told}");
     }
 
     #[test]

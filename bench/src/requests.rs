@@ -39,7 +39,7 @@ pub(crate) struct Connection {
 
 /// A response with a status other than 200.
 #[derive(Debug, thiserror::Error)]
-#[error("{path} answered {status}")]
+#[error("{path} returned {status}")]
 pub(crate) struct StatusError {
     path: String,
     pub(crate) status: u16,
@@ -99,7 +99,7 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
             let answer = connection.ask(question.path, &body)?;
             ensure!(
                 memmem::find(answer, question.wanted.as_bytes()).is_some(),
-                "{} answered {}",
+                "unexpected response from {}: {}",
                 question.path,
                 String::from_utf8_lossy(answer.get(..200).unwrap_or(answer)),
             );
@@ -128,7 +128,7 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<Report> {
         bytes += part.1;
     }
     let title = format!(
-        "requests   {} on {}, {connections} connections, one under way each",
+        "requests   {} on {}, {connections} connections, one request in flight each",
         route.words(),
         common.http()
     );
@@ -334,14 +334,14 @@ impl Connection {
                     return Ok(received.get(start..filled).unwrap_or_default());
                 }
                 Some((_, None)) if filled == received.len() => {
-                    ensure!(filled <= RESPONSE_SIZE_MAX, "an answer of more than {filled} bytes");
+                    ensure!(filled <= RESPONSE_SIZE_MAX, "response too large: more than {filled} bytes");
                     received.resize(2 * filled, 0);
                 }
                 _ => {}
             }
             let room = received.get_mut(filled..).unwrap_or_default();
-            ensure!(!room.is_empty(), "{path} answered with too long a head");
-            let count = crate::http::read(socket, room).context("the server is silent")?;
+            ensure!(!room.is_empty(), "response headers of {path} are too large");
+            let count = crate::http::read(socket, room).context("read the response")?;
             ensure!(count > 0, "the server closed the connection");
             filled += count;
         }
@@ -366,8 +366,8 @@ fn head_of(received: &[u8]) -> anyhow::Result<Option<(u16, usize, Option<usize>)
     };
     let size: Option<usize> = field("content-length").and_then(|size| size.parse().ok());
     let is_chunked = field("transfer-encoding").is_some_and(|how| how == "chunked");
-    ensure!(size.is_some() || is_chunked, "an answer without Content-Length");
-    ensure!(size.is_none_or(|size| size <= RESPONSE_SIZE_MAX), "an answer of {size:?} bytes");
+    ensure!(size.is_some() || is_chunked, "response has no Content-Length");
+    ensure!(size.is_none_or(|size| size <= RESPONSE_SIZE_MAX), "response too large: {size:?} bytes");
     Ok(Some((status.context("no HTTP status")?, place + 4, size)))
 }
 

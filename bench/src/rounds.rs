@@ -40,7 +40,7 @@ fn join(reports: Vec<Report>) -> anyhow::Result<Report> {
     if count > 1 {
         report.lines.push(String::new());
         report.lines.push(format!(
-            "Above is round {} of {count}. Of all: medians, their noise (half the range), the range",
+            "Round {} of {count} is shown above. All rounds: median, noise (half the range), range",
             middle + 1
         ));
         report.lines.extend(figures.iter().map(line));

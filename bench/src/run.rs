@@ -141,7 +141,7 @@ impl Plan {
         };
         let title = format!(
             "fanout     {members} members online, {senders} senders, {}, {} B, {}",
-            pace_words(load, *in_flight, "in all"),
+            pace_words(load, *in_flight, "in total"),
             load.size,
             speech(common),
         );

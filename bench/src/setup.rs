@@ -28,7 +28,7 @@ pub(crate) fn prepare(common: &Common) -> anyhow::Result<()> {
     if let Some(cpus) = &common.pin {
         let mut set = CpuSet::new();
         for cpu in &cpus.0 {
-            set.set(*cpu).with_context(|| format!("processor {cpu}"))?;
+            set.set(*cpu).with_context(|| format!("CPU {cpu}"))?;
         }
         sched_setaffinity(Pid::from_raw(0), &set).context("--pin")?;
     }
@@ -67,7 +67,7 @@ pub(crate) fn make_channel(
     for (place, part) in uids.chunks(MEMBERS_AT_A_TIME).enumerate() {
         let path = if place == 0 { "/channel" } else { "/channel/subscriber_add" };
         let body = json!({ "channel_id": channel, "channel_type": kind, "subscribers": part });
-        api.post(path, &body).context("make the group")?;
+        api.post(path, &body).context("create the group")?;
     }
     Ok(())
 }
@@ -212,7 +212,7 @@ pub(crate) fn speech(common: &Common) -> String {
 pub(crate) fn pace_words(load: &Load, in_flight: usize, whose: &str) -> String {
     match load.rate {
         None => format!("{in_flight} in flight {whose}"),
-        Some(rate) => format!("{rate} a second on schedule"),
+        Some(rate) => format!("{rate}/s (open loop)"),
     }
 }
 

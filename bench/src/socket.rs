@@ -39,7 +39,7 @@ impl std::str::FromStr for Authority {
         let certificates: Result<Vec<_>, _> = certificates.collect();
         let certificates = certificates.map_err(|error| error.to_string())?;
         if certificates.is_empty() {
-            return Err("it holds no certificate in PEM form".to_owned());
+            return Err("the file contains no PEM certificate".to_owned());
         }
         Ok(Authority(certificates))
     }
@@ -97,7 +97,7 @@ impl Socket {
             None => None,
             Some(config) => {
                 let name = ServerName::try_from(peer.host.clone())
-                    .with_context(|| format!("{} cannot stand in a certificate", peer.host))?;
+                    .with_context(|| format!("invalid TLS server name {}", peer.host))?;
                 Some(Box::new(ClientConnection::new(Arc::clone(config), name)?))
             }
         };

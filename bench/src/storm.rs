@@ -77,19 +77,19 @@ pub(crate) fn storm(args: &StormArgs) -> anyhow::Result<Report> {
     if synced.short > 0 {
         let why = synced.why.as_deref().unwrap_or("?");
         failures
-            .push(format!("{} people did not get all that they had missed: {why}", synced.short));
+            .push(format!("{} users did not receive all missed messages: {why}", synced.short));
     }
     if lost > 0 {
         failures.push(format!("{lost} connections were lost"));
     }
     let lines = vec![
         format!(
-            "storm      {} people come back at once, {missed} messages missed each, {}",
+            "storm      {} users reconnecting, {missed} missed messages each, {}",
             thousands(u64::try_from(*connections)?),
             speech(common)
         ),
         format!(
-            "back       all connected after {:.2} s ({}/s, {} dialled again), and up to date after {:.2} s",
+            "recovery   all connected after {:.2} s ({}/s, {} retries), synced after {:.2} s",
             dialled.took.as_secs_f64(),
             number(rate),
             dialled.again,
@@ -145,7 +145,7 @@ fn write(args: &StormArgs, uids: &[String]) -> anyhow::Result<()> {
             let body = body.to_string();
             for _ in 0..*missed {
                 let call = Call { path: "/message/send", body: body.as_str().into() };
-                caller.ask(&call, "").context("write to those who are away")?;
+                caller.ask(&call, "").context("send to offline users")?;
             }
         }
         Ok(())
@@ -180,7 +180,7 @@ fn sync(
                         synced.latency.record(came);
                         break None;
                     }
-                    Ok(answer) => format!("{} of {missed} messages came", answer.items),
+                    Ok(answer) => format!("received {} of {missed} messages", answer.items),
                     Err(error) => format!("{error:#}"),
                 };
                 if began.elapsed() > *patience {

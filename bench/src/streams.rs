@@ -52,8 +52,8 @@ struct Readers<'a> {
 pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
     let StreamsArgs { common, authors, deltas, every, duration, drain, .. } = args;
     ensure!(common.threads == 1, "streams runs on one thread");
-    ensure!(common.protocol == 5 || common.rpc, "only protocol 5 and JSON-RPC have streams");
-    ensure!(*every >= Duration::from_millis(1), "--every has to be 1ms at least");
+    ensure!(common.protocol == 5 || common.rpc, "streams require protocol 5 or --rpc");
+    ensure!(*every >= Duration::from_millis(1), "--every must be at least 1ms");
     prepare(common)?;
     let run = run_number(common.seed);
     let uids: Vec<String> = (0..*authors).map(|i| reader(args, run, i)).collect();
@@ -111,7 +111,7 @@ pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
             let gone = engine.lose();
             ensure!(
                 gone.is_empty(),
-                "a reader was lost: {}",
+                "a reader disconnected: {}",
                 gone.first().map_or(String::new(), |(_, why)| why.to_string())
             );
         }
@@ -137,29 +137,28 @@ pub(crate) fn streams(args: &StreamsArgs) -> anyhow::Result<Report> {
         (
             failed,
             format!(
-                "events were refused or not answered, the first because {}",
+                "event requests failed; first error: {}",
                 why.map_or("?", String::as_str)
             ),
         ),
-        (missing, "events were answered and never came to the reader".to_owned()),
-        (readers.disordered, "events came after later ones of their stream".to_owned()),
-        (readers.again, "events came again".to_owned()),
-        (wrong, "answers do not stand in the history as they were written".to_owned()),
+        (missing, "events were acknowledged and never delivered".to_owned()),
+        (readers.disordered, "events were out of order".to_owned()),
+        (readers.again, "events were duplicated".to_owned()),
+        (wrong, "streams are missing or altered in the history".to_owned()),
         (u64::from(events == 0), "run without any event".to_owned()),
     ];
     let failures = failures.into_iter().filter(|(n, _)| *n > 0);
     let failures = failures.map(|(n, words)| format!("{} {words}", thousands(n))).collect();
     let lines = vec![
         format!(
-            "streams    {authors} answers are written at once, {deltas} pieces each, one every {} ms, {}",
+            "streams    {authors} concurrent streams, {deltas} deltas each, one every {} ms, {}",
             every.as_millis(),
             speech(common)
         ),
         format!("connected  {} readers", dialled.latency.summary().count),
         format!("events     {} = {}/s", thousands(events), number(rate)),
         format!(
-            "check      {missing} missing, {} out of order, {} again; {answers} answers looked up, {wrong} not there as \
-             they were written",
+            "check      {missing} missing, {} out of order, {} duplicates; {answers} streams checked, {wrong} missing or altered",
             readers.disordered, readers.again
         ),
     ];

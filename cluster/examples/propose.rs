@@ -14,7 +14,7 @@
     clippy::unwrap_used,
     clippy::wildcard_enum_match_arm,
     clippy::cast_possible_truncation,
-    reason = "a measurement, not a server"
+    reason = "benchmark code"
 )]
 
 use std::{
@@ -89,7 +89,7 @@ fn main() {
             let storage = open(path.join("data"));
             let lanes = (storage.log(), storage.state());
             print!(
-                "{:>20} a restart: {:.0} ms for the storage",
+                "{:>20} restart: {:.0} ms to open storage",
                 "",
                 start.elapsed().as_secs_f64() * 1e3
             );

@@ -10,7 +10,7 @@
     clippy::indexing_slicing,
     clippy::wildcard_enum_match_arm,
     clippy::cast_possible_truncation,
-    reason = "a measurement, not a server"
+    reason = "benchmark code"
 )]
 
 use std::{
@@ -106,7 +106,7 @@ async fn run(seconds: u64, rate: usize) {
     while shared.led.borrow().len() < slots.len() {
         Runtime::sleep(Duration::from_millis(1)).await;
     }
-    println!("65 groups: {:.1} MB a node before the load", (resident() - before) / 3.0);
+    println!("65 groups: {:.1} MB per node before the load", (resident() - before) / 3.0);
     let (load, world, all) = (shared.clone(), wire.clone(), slots.clone());
     drop(Runtime::spawn(async move {
         let mut turn = all.iter().cycle();
@@ -132,7 +132,7 @@ async fn run(seconds: u64, rate: usize) {
             }
         }
         println!(
-            "after {second} s: {:.1} MB a node, {:.0} entries/s",
+            "after {second} s: {:.1} MB per node, {:.0} entries/s",
             (resident() - before) / 3.0,
             shared.committed.get() as f64 / from.elapsed().as_secs_f64(),
         );
@@ -150,7 +150,7 @@ async fn run(seconds: u64, rate: usize) {
     let mut gaps: Vec<_> = lost.iter().map(gap).collect();
     gaps.sort_unstable();
     println!(
-        "{} slots of the dead node, led again after: first {:?}, median {:?}, last {:?} ms",
+        "failover of {} groups: first {:?}, median {:?}, last {:?} ms",
         gaps.len(),
         gaps.first().copied().flatten(),
         gaps.get(gaps.len() / 2).copied().flatten(),

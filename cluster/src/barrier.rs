@@ -16,7 +16,7 @@ const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long it may then take to reach that index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-const NO_REPLICA: &str = "the node has no replica of the slot";
+const NO_REPLICA: &str = "the node has no replica of the Raft group";
 
 /// No entry after `index` is applied before `expires`.
 #[derive(Clone, Copy)]

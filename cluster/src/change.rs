@@ -50,31 +50,31 @@ pub enum MembershipError {
     #[error("{0} has no replica here")]
     NoReplica(SlotId),
     /// This node is not the leader; retry on the leader.
-    #[error("this node does not lead the slot, {leader:?} does")]
+    #[error("not the leader of the Raft group (leader: {leader:?})")]
     NotLeader {
         /// The current leader, if known.
         leader: Option<NodeId>,
     },
     /// Another change of this group is in progress.
-    #[error("the members of the slot are being changed already")]
+    #[error("a membership change is already in progress")]
     Busy,
     /// A group needs voters.
-    #[error("no voters are wanted")]
+    #[error("voter set is empty")]
     NoVoters,
     /// The new replica failed to catch up: its node is unreachable or too slow.
-    #[error("{0:?} does not catch up")]
+    #[error("{0:?} failed to catch up")]
     Behind(NodeId),
     /// Leadership had to be transferred first; retry on the new leader.
-    #[error("leadership went to {0:?} first")]
+    #[error("leadership was transferred to {0:?} first")]
     Moved(NodeId),
     /// The target rejected the transfer; this node remains leader.
-    #[error("{0:?} does not take leadership over: {1}")]
+    #[error("cannot transfer leadership to {0:?}: {1}")]
     Unwilling(NodeId, String),
     /// The target did not become leader in time.
-    #[error("{0:?} did not take leadership over")]
+    #[error("leadership transfer to {0:?} timed out")]
     NotTaken(NodeId),
     /// The node is not a voter of the group.
-    #[error("{0:?} is no voter of the slot")]
+    #[error("{0:?} is not a voter of the Raft group")]
     NotAVoter(NodeId),
     /// Any other error; retryable.
     #[error("{0}")]
@@ -413,7 +413,7 @@ impl Groups {
             let wanted = |id: NodeId| wanted.contains(&id.0);
             let successor = group
                 .successor(wanted, |_| 0)
-                .ok_or_else(|| MembershipError::Failed("no wanted voter lives".into()))?;
+                .ok_or_else(|| MembershipError::Failed("none of the desired voters is reachable".into()))?;
             self.transfer_group(&group, successor).await?;
             return Err(MembershipError::Moved(successor));
         }
@@ -519,7 +519,7 @@ impl Groups {
         let unwilling = |reason: String| MembershipError::Unwilling(to, reason);
         let purged = group.raft().metrics().borrow_watched().purged.map(|log_id| log_id.index);
         if status.matched.get(&to).copied().flatten() < purged {
-            return Err(unwilling("it gets a snapshot first".into()));
+            return Err(unwilling("it needs a snapshot first".into()));
         }
         // The target would not catch up in time. A node that is shutting down tries anyway.
         if !self.is_retiring() && self.0.setup.transport.is_backlogged(to, group.shared.group) {
@@ -529,12 +529,12 @@ impl Groups {
         let asked = self.0.setup.transport.call(to, node, group.shared.group, frame);
         let response = Runtime::timeout(WILLING_TIMEOUT, asked)
             .await
-            .map_err(|_| unwilling("it does not answer".into()))?
+            .map_err(|_| unwilling("request timed out".into()))?
             .map_err(|error| unwilling(error.to_string()))?;
         match RaftResponse::decode(&response) {
             Ok(RaftResponse::Taken) => Ok(()),
             Ok(RaftResponse::Failed(reason)) => Err(unwilling(reason)),
-            Ok(other) => Err(unwilling(format!("another answer: {other:?}"))),
+            Ok(other) => Err(unwilling(format!("unexpected response: {other:?}"))),
             Err(error) => Err(unwilling(error.to_string())),
         }
     }
@@ -594,7 +594,7 @@ impl Groups {
             let Err(error) = self.transfer_group(group, successor).await else {
                 return;
             };
-            tracing::debug!(group = %group.shared.group, %error, "leadership was not handed over");
+            tracing::debug!(group = %group.shared.group, %error, "leadership transfer failed");
             if let Some(count) = load.borrow_mut().get_mut(&successor) {
                 *count = count.saturating_sub(1);
             }

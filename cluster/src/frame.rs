@@ -123,7 +123,7 @@ impl RaftResponse {
     }
 
     pub(crate) fn decode(frame: &[u8]) -> Result<Self, WireError> {
-        decode("an answer to a raft frame", VERSION, frame)
+        decode("a raft response", VERSION, frame)
     }
 }
 
@@ -166,17 +166,17 @@ pub(crate) fn append_from_wire(
     let commit: Option<RaftLogId> = commit.map(Into::into);
     let first = prev.map_or(0, |prev| prev.index.saturating_add(1));
     if entries.iter().zip(first..).any(|(entry, index)| entry.log_id.index != index) {
-        return Err(wrong("entries with a hole"));
+        return Err(wrong("entry indexes are not consecutive"));
     }
     let mut before = prev;
     for log_id in entries.iter().map(|entry| entry.log_id) {
         if before.is_some_and(|before| before.leader_id > log_id.leader_id) {
-            return Err(wrong("entries of falling terms"));
+            return Err(wrong("entry terms decrease"));
         }
         before = Some(log_id);
     }
     if [before, commit].into_iter().flatten().any(|log_id| !fits(&log_id, &vote)) {
-        return Err(wrong("entries of a term to come"));
+        return Err(wrong("entry from a future term"));
     }
     for entry in &entries {
         if let EntryPayload::Membership(membership) = &entry.payload {

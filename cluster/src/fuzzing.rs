@@ -1,7 +1,7 @@
 //! Fuzzing entry points for peer frames and log records, used by `fuzz/fuzz_targets/raft_frame.rs`
 //! and the test below.
 
-#![expect(clippy::expect_used, reason = "whoever calls this looks for panics")]
+#![expect(clippy::expect_used, reason = "fuzz targets report failures by panicking")]
 
 use bytes::Bytes;
 
@@ -26,20 +26,20 @@ pub fn frame(body: &[u8]) {
     crate::control::history::fuzz(body);
     let frame = sealed(body);
     if let Ok(response) = RaftResponse::decode(&frame) {
-        assert_eq!(RaftResponse::decode(&response.encode()).expect("ours"), response);
+        assert_eq!(RaftResponse::decode(&response.encode()).expect("round trip"), response);
     }
     if let Ok(request) = RaftRequest::decode(&frame) {
-        let again = request.encode().expect("what was read can be written");
-        assert_eq!(RaftRequest::decode(&again).expect("ours"), request);
+        let again = request.encode().expect("a decoded value encodes");
+        assert_eq!(RaftRequest::decode(&again).expect("round trip"), request);
         heed(request);
     }
     if let Ok(membership) = decode_membership(&frame) {
-        let again = encode_membership(&membership).expect("what was read can be written");
-        assert_eq!(decode_membership(&again).expect("ours"), membership);
+        let again = encode_membership(&membership).expect("a decoded value encodes");
+        assert_eq!(decode_membership(&again).expect("round trip"), membership);
     }
     if let Ok(stored) = decode_stored_membership(&frame) {
-        let again = encode_stored_membership(&stored).expect("what was read can be written");
-        assert_eq!(decode_stored_membership(&again).expect("ours"), stored);
+        let again = encode_stored_membership(&stored).expect("a decoded value encodes");
+        assert_eq!(decode_stored_membership(&again).expect("round trip"), stored);
     }
 }
 
@@ -51,11 +51,11 @@ fn heed(request: RaftRequest) {
                 return;
             };
             let text = format!("{request:?}");
-            let again = append_to_wire(request, log_end).expect("what was read can be written");
+            let again = append_to_wire(request, log_end).expect("a decoded value encodes");
             let RaftRequest::Append { vote, prev, entries, commit, .. } = again else {
-                unreachable!("an append stays one");
+                unreachable!("an append was encoded");
             };
-            let again = append_from_wire(vote, prev, entries, commit).expect("ours");
+            let again = append_from_wire(vote, prev, entries, commit).expect("round trip");
             assert_eq!(format!("{again:?}"), text);
         }
         RaftRequest::Vote { vote, last, .. } => drop(candidate_vote(vote, last)),
@@ -73,8 +73,8 @@ fn heed(request: RaftRequest) {
 /// Decodes bytes as every log record type.
 pub fn record(bytes: &[u8]) {
     if let Ok(mut entry) = decode_entry(7, &Bytes::copy_from_slice(bytes)) {
-        let again = encode_entry(&mut entry).expect("what was read can be written");
-        let again = decode_entry(7, &again).expect("ours");
+        let again = encode_entry(&mut entry).expect("a decoded value encodes");
+        let again = decode_entry(7, &again).expect("round trip");
         assert_eq!(format!("{again:?}"), format!("{entry:?}"));
     }
     if let Ok((vote, voting)) = decode_vote(bytes) {

@@ -202,7 +202,7 @@ impl Group {
         run_now(async move {
             let written = group.raft().client_write_ff(EntryBytes(entry), Some(companion)).await;
             if let Err(error) = written {
-                tracing::debug!(group = %group.shared.group, %error, "a proposal met a stopped group");
+                tracing::debug!(group = %group.shared.group, %error, "proposal failed: Raft group has stopped");
             }
         });
     }
@@ -394,7 +394,7 @@ impl Group {
         }
         if !self.shared.is_closed() && self.seat.get() == seat {
             let state = self.raft().metrics().borrow_watched().running_state.clone();
-            tracing::error!(group = %self.shared.group, ?state, "a group has stopped");
+            tracing::error!(group = %self.shared.group, ?state, "Raft group stopped");
             self.shared.close();
             self.fail();
         }
@@ -471,7 +471,7 @@ impl Group {
         let group = self.clone();
         spawn(async move {
             if let Err(error) = group.purge(durable, upto).await {
-                tracing::debug!(group = %group.shared.group, %error, "a purge was given up");
+                tracing::debug!(group = %group.shared.group, %error, "log purge failed");
             }
             group.compacting.set(false);
         });

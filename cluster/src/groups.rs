@@ -111,20 +111,20 @@ pub struct Setup {
 #[derive(Debug, thiserror::Error)]
 pub enum GroupsError {
     /// Invalid [`Options`].
-    #[error("the settings of the groups contradict each other: {0}")]
+    #[error("invalid Raft configuration: {0}")]
     Options(#[from] openraft::ConfigError),
     /// The shard cannot write its log.
-    #[error("the write-ahead log can't be used: {0}")]
+    #[error("cannot use the write-ahead log: {0}")]
     Wal(io::Error),
     /// The storage is unreadable or holds invalid data.
-    #[error("{group} can't be read: {error}")]
+    #[error("cannot read {group}: {error}")]
     Storage {
         /// The affected group.
         group: GroupId,
         error: io::Error,
     },
     /// openraft failed to start on the stored state.
-    #[error("{group} can't start: {reason}")]
+    #[error("cannot start {group}: {reason}")]
     Raft {
         /// The affected group.
         group: GroupId,

@@ -51,7 +51,7 @@ impl Groups {
 
 /// The response for a group that is not open on this node.
 pub(crate) fn no_such_group(group: GroupId) -> Bytes {
-    RaftResponse::Failed(format!("{group} is not here")).encode()
+    RaftResponse::Failed(format!("{group} is not open on this node")).encode()
 }
 
 /// Whether a pre-vote candidate has already voted in a later term than `own`. The leader must find
@@ -133,20 +133,20 @@ impl Group {
             return Err("the disk of this node is full".into());
         }
         if self.liveness.retiring.get() {
-            return Err("this node stops".into());
+            return Err("this node is shutting down".into());
         }
         if !self.may_vote() {
             return Err("this replica has lost its log".into());
         }
         if !self.runs() {
-            return Err("this replica does not run".into());
+            return Err("this replica is not running".into());
         }
         Ok(())
     }
 
     pub(crate) fn not_from_here(&self, vote: &Vote) -> Result<(), String> {
         if vote.leader_id.node_id == self.shared.node {
-            return Err(format!("{vote} is this node's own"));
+            return Err(format!("vote {vote} names this node"));
         }
         Ok(())
     }
@@ -230,7 +230,7 @@ impl Group {
         let is_old = own.leader_id > vote.leader_id && !is_refusal(&own);
         let knows_better = is_old || self.knows_membership_of(set_at);
         if !fits(&set_at, &vote) || knows_better {
-            return Err("this replica knows better".into());
+            return Err("stale or invalid removal notification".into());
         }
         self.removed.set(Some(set_at));
         Ok(RaftResponse::Taken)
@@ -242,7 +242,7 @@ impl Group {
         let index = |log_id: Option<RaftLogId>| log_id.map(|log_id| log_id.index);
         let last = meta.last_log_id;
         if last > committed && index(last) <= index(committed) {
-            return Err(format!("a snapshot that contradicts what is committed here: {meta}"));
+            return Err(format!("snapshot contradicts committed entries: {meta}"));
         }
         Ok(())
     }
@@ -295,7 +295,7 @@ impl Group {
             let incoming = incoming
                 .as_mut()
                 .filter(|i| i.transfer == transfer && i.next == number && !i.installing)
-                .ok_or("not the next chunk of the snapshot that is coming in")?;
+                .ok_or("unexpected snapshot chunk")?;
             self.lanes.turns.go_on(self.shared.group)?;
             incoming.next += 1;
         }
@@ -304,7 +304,7 @@ impl Group {
             self.lanes.ask(|lanes, done| lanes.state.install_chunk(slot, chunk, done)).await;
         match taken {
             Ok(Outcome::Done) => Ok(RaftResponse::Taken),
-            Ok(other) => Err(format!("another outcome: {other:?}")),
+            Ok(other) => Err(format!("unexpected storage response: {other:?}")),
             Err(error) => {
                 self.forget_snapshot(transfer);
                 Err(text(error))
@@ -322,7 +322,7 @@ impl Group {
             let incoming = incoming
                 .as_mut()
                 .filter(|i| i.transfer == transfer && i.next == count && !i.installing)
-                .ok_or("not the end of the snapshot that is coming in")?;
+                .ok_or("unexpected end of snapshot")?;
             self.lanes.turns.install(self.shared.group)?;
             incoming.installing = true;
             (incoming.vote, incoming.meta.clone())
@@ -351,11 +351,11 @@ impl Group {
 /// Rejects impossible snapshot metadata as a peer error. openraft would treat it as an invariant
 /// violation and panic.
 fn check_meta(vote: &Vote, meta: &SnapshotMeta) -> Result<(), String> {
-    let last: RaftLogId = meta.last_log_id.ok_or("a snapshot of nothing")?;
+    let last: RaftLogId = meta.last_log_id.ok_or("snapshot has no last log ID")?;
     let membership: &StoredMembership = &meta.last_membership;
     let membership_fits = membership.log_id().is_none_or(|set_at| set_at <= last);
     if !fits(&last, vote) || !membership_fits {
-        return Err(format!("a snapshot that {vote} can't have: {meta}"));
+        return Err(format!("snapshot is invalid for vote {vote}: {meta}"));
     }
     check_membership(membership.membership()).map_err(text)
 }

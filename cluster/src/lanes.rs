@@ -68,7 +68,7 @@ impl Waiting {
             }
             Self::Append(_) | Self::Nobody => {
                 if let Err(error) = result {
-                    tracing::warn!(%error, "a request to the storage failed");
+                    tracing::warn!(%error, "storage request failed");
                 }
             }
         }
@@ -155,7 +155,7 @@ impl Lanes {
         for pause_ms in READ_PAUSES_MS {
             match self.ask(&request).await {
                 Err(error @ StorageError::Read(_)) => {
-                    tracing::warn!(%error, pause_ms, "it is tried again");
+                    tracing::warn!(%error, backoff_ms = pause_ms, "storage read failed; retrying");
                     Runtime::sleep(Duration::from_millis(pause_ms)).await;
                 }
                 answered => return answered,
@@ -285,7 +285,7 @@ impl Future for PendingOutcome {
 
 /// The error for a completion of the wrong kind, which indicates a bug.
 pub(crate) fn unexpected(outcome: &Outcome) -> io::Error {
-    io::Error::other(format!("the storage gave another answer: {outcome:?}"))
+    io::Error::other(format!("unexpected storage response: {outcome:?}"))
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ impl Groups {
     /// # Errors
     /// An operator-facing message if there is no local replica or the log is unreadable.
     pub async fn log_page(&self, slot: SlotId, range: Range<u64>) -> Result<Vec<LogItem>, String> {
-        let group = self.group(slot).ok_or("this node has no replica of the slot")?;
+        let group = self.group(slot).ok_or("this node has no replica of the Raft group")?;
         let mut log = group.store.clone();
         let entries = log.limited_get_log_entries(range.start, range.end).await;
         let items = entries.map_err(|error| error.to_string())?.into_iter().map(|entry| LogItem {

@@ -252,7 +252,7 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
 }
 
 fn hole(index: u64) -> io::Error {
-    invalid(format!("the log has a hole before index {index}"))
+    invalid(format!("the log has a gap before index {index}"))
 }
 
 /// Size limits for the cached tail and for each read, in bytes.
@@ -546,7 +546,7 @@ mod tests {
         let holed = LogCore { purged: None, ..core(0, 4) };
         assert!(holed.part(&(..5)).is_err());
         let holed = core(10, 14);
-        assert!(holed.part(&(11..15)).unwrap_err().to_string().contains("hole before index 14"));
+        assert!(holed.part(&(11..15)).unwrap_err().to_string().contains("gap before index 14"));
         assert!(holed.part(&(5..)).is_err());
         assert_eq!(holed.part(&(14..15)).unwrap(), part(14, 15, false));
     }

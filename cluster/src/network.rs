@@ -2,7 +2,7 @@
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "every answer but those that belong to the question is a fault of the peer"
+    reason = "any response that does not match the request is a peer error"
 )]
 
 use std::{
@@ -68,7 +68,7 @@ const INSTALL_TIMEOUT: Duration = Duration::from_hours(24);
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TransportError {
     /// There is no link to the node; the group backs off.
-    #[error("node {0:?} can't be reached")]
+    #[error("node {0:?} is unreachable")]
     Unreachable(NodeId),
     /// The link failed; the request may be retried immediately.
     #[error("the link failed: {0}")]
@@ -276,7 +276,7 @@ impl Peer {
                 RaftResponse::HigherVote(vote) if is_higher(&vote, &own) => {
                     Ok(AppendEntriesResponse::HigherVote(vote.into()))
                 }
-                other => Err(broken(format!("another answer: {other:?}"))),
+                other => Err(broken(format!("unexpected response: {other:?}"))),
             }
         }
     }
@@ -318,7 +318,7 @@ impl Peer {
                 }
                 Ok(VoteResponse { vote: vote.into(), vote_granted: granted, last_log_id })
             }
-            other => Err(broken(format!("another answer: {other:?}"))),
+            other => Err(broken(format!("unexpected response: {other:?}"))),
         }
     }
 
@@ -328,7 +328,7 @@ impl Peer {
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, RpcError> {
         let SnapshotData::Reader(mut reader) = snapshot.snapshot else {
-            return Err(broken("a snapshot without rows"));
+            return Err(broken("snapshot has no rows"));
         };
         self.transfers.set(self.transfers.get() + 1);
         let transfer =
@@ -349,7 +349,7 @@ impl Peer {
             RaftResponse::Installed(seen) if seen == vote.into() || is_higher(&seen, &vote) => {
                 return Ok(SnapshotResponse::new(seen.into()));
             }
-            other => return Err(broken(format!("another answer: {other:?}"))),
+            other => return Err(broken(format!("unexpected response: {other:?}"))),
         }
         let mut number = 0;
         loop {
@@ -364,11 +364,11 @@ impl Peer {
                     number += 1;
                     match part(chunk, CHUNK_TIMEOUT).await? {
                         RaftResponse::Taken => {}
-                        other => return Err(broken(format!("another answer: {other:?}"))),
+                        other => return Err(broken(format!("unexpected response: {other:?}"))),
                     }
                 }
                 Outcome::Chunk(None) => break,
-                other => return Err(broken(format!("another outcome: {other:?}"))),
+                other => return Err(broken(format!("unexpected storage response: {other:?}"))),
             }
         }
         let end = RaftRequest::SnapshotEnd { transfer: transfer.into(), count: number };
@@ -376,7 +376,7 @@ impl Peer {
             RaftResponse::Installed(seen) if seen == vote.into() || is_higher(&seen, &vote) => {
                 Ok(SnapshotResponse::new(seen.into()))
             }
-            other => Err(broken(format!("another answer: {other:?}"))),
+            other => Err(broken(format!("unexpected response: {other:?}"))),
         }
     }
 }
@@ -483,7 +483,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let request = Ok(transfer_to_wire(&request));
         match self.send(RPCTypes::TransferLeader, request, option.hard_ttl()).await? {
             RaftResponse::Taken => Ok(Ok(())),
-            other => Err(broken(format!("another answer: {other:?}"))),
+            other => Err(broken(format!("unexpected response: {other:?}"))),
         }
     }
 }

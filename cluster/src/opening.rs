@@ -206,8 +206,7 @@ impl Groups {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
-                    "the state ends at entry {}, and the log begins behind {}: what is between them \
-                     is lost (docs/disks.md)",
+                    "the state ends at entry {}, but the log is purged up to {}: the entries in between are lost (docs/disks.md)",
                     applied.unwrap_or(0),
                     purged.unwrap_or(0)
                 ),
@@ -295,7 +294,7 @@ impl Groups {
                     spawn(async move {
                         Runtime::sleep(BOOTSTRAP_PAUSE * rank).await;
                         if let Err(error) = initialize(&group, &members).await {
-                            tracing::warn!(%error, "a new group was not made");
+                            tracing::warn!(%error, "failed to initialize Raft group");
                         }
                     });
                     Ok(())
@@ -345,7 +344,7 @@ impl Groups {
 
     async fn open_for_peer(&self, id: GroupId) {
         if let Err(error) = self.open_one(id, Opener::Peer).await {
-            tracing::error!(%error, "a replica could not be opened for a peer");
+            tracing::error!(%error, "failed to open replica for a peer");
         }
         let waiting = self.0.waiting.borrow_mut().remove(&id).unwrap_or_default();
         let open = self.0.groups.borrow().get(&id).cloned();

@@ -162,7 +162,7 @@ pub(crate) fn decode_log_id(bytes: &[u8]) -> Result<RaftLogId, WireError> {
         }),
         _ => None,
     };
-    parts.ok_or_else(|| WireError::new("a position", format!("{bytes:?}")))
+    parts.ok_or_else(|| WireError::new("a log ID", format!("{bytes:?}")))
 }
 
 fn take_u64(bytes: &[u8]) -> Option<(u64, &[u8])> {
@@ -218,7 +218,7 @@ mod tests {
         for committed in [false, true] {
             let vote = Vote { leader_id: LeaderId { term: 1, node_id: 2 }, committed };
             let bytes = encode_vote(&vote, VotingState::Full);
-            assert_eq!(bytes.len(), HEAD_SIZE, "as it always was");
+            assert_eq!(bytes.len(), HEAD_SIZE, "the version 1 format is unchanged");
             assert_eq!(decode_vote(&bytes).unwrap(), (vote, VotingState::Full));
             assert!(decode_vote(&bytes.slice(..17)).is_err());
             let history = History { upto: 7, leader: (3, 2) };

@@ -130,7 +130,7 @@ impl Groups {
             }
             if let Err(reason) = group.refuse_known_leaders().await {
                 let slot = group.shared.slot;
-                tracing::warn!(%slot, %reason, "a group that has stopped is opened anew");
+                tracing::warn!(raft_group = slot.0, %reason, "reopening stopped Raft group");
                 self.reopen_refusing(group).await?;
             }
         }

@@ -216,7 +216,7 @@ impl Group {
             .filter(|leader| leader.node_id == self.shared.node)
             .zip(log.last().map(|last| last.index))
             .ok_or_else(|| {
-                io::Error::other("this node leads no more, and nobody has told the group")
+                io::Error::other("single-node group unexpectedly lost leadership")
             })
     }
 
@@ -242,7 +242,7 @@ impl Group {
 
     /// Stops the group after a failed log write or openraft restart.
     fn fail_solo(self: &Rc<Self>, error: &dyn std::fmt::Display) {
-        tracing::error!(group = %self.shared.group, %error, "a group has stopped");
+        tracing::error!(group = %self.shared.group, %error, "Raft group stopped");
         self.shared.close();
         self.fail();
         // openraft's view of the log is stale.

@@ -204,11 +204,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 let StagedSnapshot(transfer) = *staged;
                 let incoming = self.shared.incoming.borrow();
                 if incoming.as_ref().map(|incoming| incoming.transfer) != Some(transfer) {
-                    return Err(io::Error::other("the chunks of a snapshot were given up"));
+                    return Err(io::Error::other("staged snapshot was discarded"));
                 }
             }
             SnapshotData::Position => {
-                return Err(io::Error::other("a position can't be installed"));
+                return Err(io::Error::other("cannot install a snapshot without rows"));
             }
         }
         let slot = self.shared.slot;
@@ -224,7 +224,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if applied.map(to_raft) != meta.last_log_id {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("a snapshot of {slot} has rows up to {applied:?} and says {meta}"),
+                format!("snapshot of {slot} has rows up to {applied:?}, but its metadata is {meta}"),
             ));
         }
         self.shared.ensure_open()?;

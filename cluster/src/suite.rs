@@ -115,7 +115,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
         };
         let slot = lanes.ask(|lanes, done| lanes.state.open_slot(group.slot(), done));
         let Ok(Outcome::Slot(opened)) = slot.await else {
-            panic!("the slot could not be opened");
+            panic!("the group could not be opened");
         };
         let core = Rc::new(RefCell::new(LogCore::restore(&stored).unwrap()));
         let membership = membership_of(opened.membership.as_deref()).unwrap();

@@ -84,7 +84,7 @@ impl Turns {
                 turn.until = until;
                 Ok(())
             }
-            Some(_) | None => Err("the sender was silent, and another slot has its turn".into()),
+            Some(_) | None => Err("snapshot transfer timed out and another Raft group took its place".into()),
         }
     }
 

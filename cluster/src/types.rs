@@ -33,7 +33,7 @@ impl GroupId {
 
 impl fmt::Display for GroupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if *self == Self::CLUSTER { f.write_str("the cluster's group") } else { self.slot().fmt(f) }
+        if *self == Self::CLUSTER { f.write_str("the metadata group") } else { self.slot().fmt(f) }
     }
 }
 

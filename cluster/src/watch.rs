@@ -96,7 +96,7 @@ impl Groups {
     /// Closes a replica that its leader has removed.
     fn leave(&self, group: &Rc<Group>) {
         let (groups, slot) = (self.clone(), group.shared.slot);
-        tracing::info!(%slot, "this node is no replica of the slot any more");
+        tracing::info!(raft_group = slot.0, "replica removed from this node");
         spawn(async move { groups.close(slot).await });
     }
 }

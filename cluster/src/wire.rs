@@ -10,7 +10,7 @@ use crate::types::{LeaderId, Membership, Node, RaftLogId, StoredMembership, Vote
 
 /// Invalid encoded data.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{what} does not decode: {reason}")]
+#[error("cannot decode {what}: {reason}")]
 pub struct WireError {
     what: &'static str,
     reason: String,
@@ -182,7 +182,7 @@ where
         return Err(WireError::new(what, format!("version {found}")));
     }
     if crc32fast::hash(body) != u32::from_be_bytes([a, b, c, d]) {
-        return Err(WireError::new(what, "checksum"));
+        return Err(WireError::new(what, "checksum mismatch"));
     }
     rkyv::from_bytes::<T, rancor::Error>(body).map_err(|e| WireError::new(what, e))
 }

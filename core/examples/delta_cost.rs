@@ -10,7 +10,7 @@
     clippy::disallowed_types,
     clippy::disallowed_methods,
     clippy::wildcard_enum_match_arm,
-    reason = "a measuring program"
+    reason = "benchmark"
 )]
 
 use std::{sync::Arc, time::Instant};
@@ -77,7 +77,7 @@ impl Bench {
                     Read::User(_) => Rows::User(UserRows::default()),
                     Read::Users(uids) => Rows::Users(vec![UserRows::default(); uids.len()]),
                     Read::Stream(_) => Rows::Stream(Vec::new()),
-                    _ => Rows::Failed("nobody asks".to_owned()),
+                    _ => Rows::Failed("unexpected read".to_owned()),
                 };
                 self.inbox.events.push(Event::Read { id, rows });
             }

@@ -2,8 +2,8 @@
 //! recv_cost`.
 //!
 //! Prints nanoseconds per operation for several payload sizes, best of five runs.
-#![expect(clippy::unwrap_used, reason = "a measurement, not a service")]
-#![expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "it measures time")]
+#![expect(clippy::unwrap_used, reason = "benchmark")]
+#![expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "benchmarks need a clock")]
 
 use std::hint::black_box;
 use std::time::Instant;

@@ -8,7 +8,7 @@
     clippy::cast_possible_truncation,
     clippy::disallowed_types,
     clippy::disallowed_methods,
-    reason = "a measuring program"
+    reason = "benchmark"
 )]
 
 use std::{sync::Arc, time::Instant};

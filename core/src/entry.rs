@@ -383,7 +383,7 @@ pub struct StreamClaim {
 
 /// A malformed entry.
 #[derive(Debug, thiserror::Error)]
-#[error("the entry does not decode: {0}")]
+#[error("failed to decode entry: {0}")]
 pub struct EntryError(String);
 
 /// Encodes the changes of one outbox row.
@@ -446,7 +446,7 @@ impl Entry {
     /// Validates and decodes an entry from disk or a peer.
     pub fn decode(bytes: &[u8]) -> Result<Self, EntryError> {
         let head =
-            EntryHead::decode(bytes).ok_or_else(|| EntryError("shorter than its head".into()))?;
+            EntryHead::decode(bytes).ok_or_else(|| EntryError("truncated header".into()))?;
         let body = bytes.get(EntryHead::SIZE..).unwrap_or_default();
         let commands = rkyv::from_bytes::<Vec<Command>, rancor::Error>(body)
             .map_err(|e| EntryError(e.to_string()))?;
@@ -494,6 +494,6 @@ mod tests {
         let value = vec![1, 2, 3];
         let key = "jwt_secret".to_owned();
         assert_eq!(entry.commands.last(), Some(&Command::SetClusterKey { key, value }));
-        assert_eq!(entry.encode().unwrap(), bytes, "no command takes more room than before");
+        assert_eq!(entry.encode().unwrap(), bytes, "the archived command size must not grow");
     }
 }

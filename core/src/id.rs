@@ -138,7 +138,7 @@ impl Slots {
 
 impl fmt::Display for SlotId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "slot {}", self.0)
+        write!(f, "Raft group {}", self.0)
     }
 }
 

@@ -52,14 +52,14 @@ const HEAD_SIZE: usize = 5;
 /// An envelope encoding or decoding error.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    #[error("an envelope of {0} bytes is larger than links take")]
+    #[error("envelope of {0} bytes exceeds the link limit")]
     TooLarge(usize),
-    #[error("envelopes of version {0} are unknown here: both nodes must run the same release")]
+    #[error("unsupported envelope version {0}: both nodes must run the same release")]
     Version(u8),
     /// A record's declared size exceeds the remaining input.
-    #[error("a record is cut short")]
+    #[error("truncated record")]
     Cut,
-    #[error("not an envelope: {0}")]
+    #[error("malformed envelope: {0}")]
     Malformed(rancor::Error),
 }
 

@@ -66,7 +66,7 @@ impl<V> SlotMap<V> {
 
     pub(crate) fn get_or_insert_with(&mut self, slot: SlotId, new: impl FnOnce() -> V) -> &mut V {
         let place = self.place_of(slot).unwrap_or_else(|| self.insert(slot, new()));
-        #[expect(clippy::indexing_slicing, reason = "places follow the map")]
+        #[expect(clippy::indexing_slicing, reason = "the indexes are kept in sync with the map")]
         &mut self.map[place]
     }
 

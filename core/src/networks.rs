@@ -28,7 +28,7 @@ pub struct Block {
 
 /// An invalid CIDR string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("wanted an address or ADDRESS/BITS")]
+#[error("expected an IP address or ADDRESS/BITS")]
 pub struct BlockError;
 
 impl Networks {

@@ -49,7 +49,7 @@ pub enum Notice {
 
 /// A malformed webhook record.
 #[derive(Debug, thiserror::Error)]
-#[error("the notice does not decode: {0}")]
+#[error("failed to decode webhook event: {0}")]
 pub struct NoticeError(String);
 
 impl Notice {

@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn acknowledgements_may_come_in_any_order() {
         assert_eq!(after(&[6, 5, 4]), (6, 0, 0));
-        assert_eq!(after(&[5, 7, 6]), (3, 5, 7), "the older run is forgotten");
+        assert_eq!(after(&[5, 7, 6]), (3, 5, 7), "the older range is dropped");
         assert_eq!(after(&[9, 6]), (3, 8, 9));
     }
 

@@ -26,7 +26,7 @@ impl Refusals {
             return None;
         }
         let who: String = who.chars().take(NAME_SIZE_MAX).collect();
-        Some(format!("{what} of {who:?} is refused: {why}"))
+        Some(format!("request rejected operation={what:?} client={who:?} reason={why:?}"))
     }
 
     /// Whether a warning about this topic is due.
@@ -59,15 +59,15 @@ pub const fn cause(code: Code) -> &'static str {
         Code::InBlacklist => "on the deny list of the receiver or channel",
         Code::NotInWhitelist => "not on the allow list of the receiver or channel",
         Code::PayloadDecodeError => "the message key is wrong or the payload cannot be decrypted",
-        Code::ChannelIDError => "the channel id is empty, too long, or holds @, # or &",
-        Code::SystemError => "the node could not do it now; it may be sent again",
+        Code::ChannelIDError => "channel ID is empty, too long, or contains @, # or &",
+        Code::SystemError => "temporary failure; retry the send",
         Code::Ban => "banned",
         Code::Disband => "the channel was disbanded",
-        Code::SendBan => "the user may not send",
+        Code::SendBan => "user is banned from sending",
         Code::DiskFull => "insufficient disk space",
-        Code::RateLimit => "too much at once",
+        Code::RateLimit => "rate limit exceeded",
         Code::NotAllowSend => {
-            "larger than a frame to its receivers may be: 1 MiB, with its content encrypted and in base64"
+            "message exceeds the 1 MiB frame limit after encryption and base64 encoding"
         }
         Code::ClientKeyIsEmpty => "the client key is missing or unusable",
         Code::Unknown

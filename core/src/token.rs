@@ -83,17 +83,17 @@ impl TokenFault {
     /// A description for the log.
     pub(crate) const fn why(self) -> &'static str {
         match self {
-            Self::Form => "its JWT can't be read",
-            Self::Key => "there is no key for the kid and algorithm of its JWT",
-            Self::Signature => "its JWT is not signed by the key that it names",
-            Self::Time => "its JWT has expired, or is not valid yet",
+            Self::Form => "malformed JWT",
+            Self::Key => "no key matches the JWT's kid and algorithm",
+            Self::Signature => "invalid JWT signature",
+            Self::Time => "JWT has expired or is not yet valid",
             Self::Issuer => {
-                "its JWT is of another issuer than clientJwt.issuer, or for others than clientJwt.audience"
+                "JWT does not match clientJwt.issuer or clientJwt.audience"
             }
-            Self::Claims => "its JWT lacks a claim, or has one of the wrong kind (clientJwt)",
-            Self::User => "its JWT is another user's, or for another device flag",
+            Self::Claims => "JWT claim is missing or has the wrong type (see clientJwt)",
+            Self::User => "JWT was issued for another user or device flag",
             Self::Unchecked => {
-                "its JWT can't be checked now: there are no keys yet, or too many wait"
+                "JWT verification unavailable: keys not loaded or queue full"
             }
         }
     }

@@ -14,10 +14,10 @@ fuzz_target!(|data: &[u8]| {
     };
     assert_eq!(size(bytes), Ok(Some(taken)));
     let mut out = Vec::new();
-    encode(&frame, version, &mut out).expect("what was read can be written");
+    encode(&frame, version, &mut out).expect("a decoded frame re-encodes");
     // Only trailing bytes and overlong length encodings are lost.
     assert!(out.len() <= taken);
-    let again = decode(&out, version).expect("ours").expect("whole");
+    let again = decode(&out, version).expect("an encoded frame decodes").expect("the frame is complete");
     let mut expected = frame;
     if let Frame::Recv(recv) = &mut expected
         && version < 5

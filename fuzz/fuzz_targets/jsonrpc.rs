@@ -29,7 +29,7 @@ fuzz_target!(|data: &[u8]| {
             // The error response must be one complete, decodable object.
             let whole = Scan::Whole { skip: 0, end: reply.len() };
             assert_eq!(Scanner::default().scan(&reply), whole);
-            decode_reply(&reply).expect("ours");
+            decode_reply(&reply).expect("an encoded error decodes");
         }
     }
     let _ = decode(data);

@@ -11,7 +11,7 @@
 //! cargo run --release -p jindou-net --example echo -- http 127.0.0.1:7008 <pid> 100 1 2 1
 //! ```
 //!
-//! `serve` takes address, driver, shards and the first CPU; HTTP is on the next port. The figure to
+//! `serve` takes address, driver, shards and the first CPU; HTTP is on the next port. The metric to
 //! read is CPU µs per operation: the server's run time from `/proc/PID/task/*/schedstat` over the
 //! operations, which does not depend on how fast the generator is.
 

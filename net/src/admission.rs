@@ -67,15 +67,14 @@ impl Descriptors {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub(crate) enum Refused {
     /// The node's connection limit.
-    #[error("{0} are open, as many as limits.connectionMax allows")]
+    #[error("limits.connectionMax reached ({0} connections)")]
     Total(usize),
     /// The per-address limit.
-    #[error("{0} of one address are open, as many as limits.connectionPerIpMax allows")]
+    #[error("limits.connectionPerIpMax reached ({0} connections from one address)")]
     Address(usize),
     /// Only reserved descriptors remain.
     #[error(
-        "this process may open {} files and keeps {} for its storage, other nodes and the log; raise \
-         the limit (ulimit -n, LimitNOFILE= of a systemd unit, ulimits of a container) and start it again",
+        "open file limit of {} reached ({} reserved for storage, peers and logging); raise the limit (ulimit -n, systemd LimitNOFILE= or container ulimits) and restart",
         .0.limit, .0.kept
     )]
     Descriptors(Descriptors),
@@ -176,7 +175,7 @@ impl Inner {
         }
         told.insert(refused, now);
         drop(told);
-        tracing::warn!("connections are refused, the first from {address}: {refused}");
+        tracing::warn!(%address, reason = %refused, "rejecting connections");
     }
 }
 
@@ -261,7 +260,7 @@ mod tests {
         assert!(admission.take(199, ip("10.0.0.1")).is_ok());
         let refused = admission.take(200, ip("10.0.0.1")).unwrap_err();
         assert_eq!(refused, Refused::Descriptors(descriptors));
-        assert!(refused.to_string().starts_with("this process may open 300 files and keeps 100 "));
+        assert!(refused.to_string().starts_with("open file limit of 300 reached (100 reserved"));
         assert_eq!(admission.count(), 0);
     }
 }

@@ -59,11 +59,11 @@ impl ClientTls {
 }
 
 /// Explains how to generate a widely supported key pair.
-const MAKE: &str = "this makes a pair that can be used: openssl req -x509 -newkey rsa:2048 -nodes \
+const MAKE: &str = "generate a supported pair with: openssl req -x509 -newkey rsa:2048 -nodes \
                     -days 365 -subj /CN=im.example.com -addext subjectAltName=DNS:im.example.com \
                     -keyout node.key -out node.crt";
 const ENCRYPTED: &[u8] = b"ENCRYPTED";
-const UNLOCK: &str = "this takes its password away: openssl pkey -in node.key -out open.key";
+const UNLOCK: &str = "remove the passphrase with: openssl pkey -in node.key -out open.key";
 
 fn config(chain: PemFile<'_>, key: PemFile<'_>) -> Result<Arc<ServerConfig>, TlsError> {
     let certificates = certificates(chain)?;
@@ -216,7 +216,7 @@ mod tests {
             let (mut rest, mut pieces) = (&bytes[..], pieces.iter().cycle());
             while !rest.is_empty() {
                 let (piece, later) = rest.split_at((*pieces.next().unwrap()).min(rest.len()));
-                if session.open(piece, |_| panic!("nothing was agreed")).is_err() {
+                if session.open(piece, |_| panic!("plaintext before the handshake completed")).is_err() {
                     break;
                 }
                 rest = later;

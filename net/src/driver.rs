@@ -297,7 +297,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         if to == self.handle.shard() {
             self.handle.push(Event::Envelope(envelope));
         } else {
-            let text = format!("an envelope for shard {}, which is not there", to.0);
+            let text = format!("dropping envelope for unknown shard {}", to.0);
             self.executor.perform(Effect::Warn(text));
         }
     }
@@ -347,7 +347,7 @@ impl<M: Machine, E: Executor> Driver<M, E> {
         if is_late && !is_quiet && !self.stop.is_over() {
             let shard = self.handle.shard().0;
             let (callers, machine) = (self.handle.waiting(), self.machine.unfinished());
-            tracing::warn!(shard, %callers, %machine, "the time of the drain is over");
+            tracing::warn!(shard, %callers, %machine, "drain timed out");
         }
         if has_rested || is_late {
             self.stop.end(is_late);

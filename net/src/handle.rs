@@ -277,7 +277,7 @@ impl Handle {
     /// Describes pending work for the log.
     pub(crate) fn waiting(&self) -> String {
         let callers = self.0.callers.borrow().waiting.len();
-        format!("{} holds, {callers} callers", self.0.holds.get())
+        format!("{} drain guards, {callers} requests", self.0.holds.get())
     }
 
     /// Drains each source once if work was signalled. Returns whether items remain.

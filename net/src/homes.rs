@@ -133,6 +133,6 @@ impl Homes {
 
 impl fmt::Debug for Homes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Homes").finish_non_exhaustive()
+        f.debug_struct("ShardAffinity").finish_non_exhaustive()
     }
 }

@@ -164,7 +164,7 @@ impl<S: HttpService> Accept for Server<S> {
             let ended = ended.await;
             // All errors are client errors: a disconnect, a timeout or invalid HTTP.
             if let Err(error) = &ended {
-                tracing::debug!(%error, %peer, "HTTP connection ended");
+                tracing::debug!(%error, %peer, "http connection closed");
             }
             if !ended.is_err_and(|error| error.is_timeout()) {
                 farewell::hear_out(connection.into_parts().io).await;

@@ -108,7 +108,7 @@ impl Listening {
 
     fn rests(&self, error: &io::Error) {
         if !self.is_resting.replace(true) {
-            tracing::warn!(%error, "cannot accept connections, trying again");
+            tracing::warn!(%error, "accept failed; retrying");
         }
     }
 }

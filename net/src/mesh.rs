@@ -199,7 +199,7 @@ impl std::fmt::Debug for Mesh {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Mesh")
             .field("shard", &self.shard)
-            .field("kept_count", &self.kept_count)
+            .field("backlog_count", &self.kept_count)
             .finish_non_exhaustive()
     }
 }

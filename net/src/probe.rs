@@ -67,7 +67,7 @@ pub enum ProbeError {
     #[error("unknown driver {0:?}: auto, io_uring or epoll")]
     Unknown(String),
     /// io_uring is required but unavailable.
-    #[error("io_uring was asked for and cannot be used: {0}")]
+    #[error("io_uring is configured but unavailable: {0}")]
     Unavailable(String),
 }
 
@@ -92,7 +92,7 @@ fn try_io_uring(choice: DriverChoice, shard_count: u16) -> Result<Ring, String> 
     let ring = Ring::find(shard_count).map_err(|error| explain(&error))?;
     // monoio's own check: the operations that it uses, and its variable for forcing epoll.
     if choice == DriverChoice::Auto && !monoio::utils::detect_uring() {
-        return Err("the kernel lacks operations that we need".to_owned());
+        return Err("the kernel lacks required io_uring operations".to_owned());
     }
     Ok(ring)
 }
@@ -102,9 +102,9 @@ fn explain(error: &io::Error) -> String {
         Some(libc::EPERM | libc::EACCES) => {
             format!("forbidden by a seccomp profile or kernel.io_uring_disabled ({error})")
         }
-        Some(libc::ENOSYS) => format!("not in this kernel ({error})"),
+        Some(libc::ENOSYS) => format!("not supported by this kernel ({error})"),
         Some(libc::ENOMEM) => format!(
-            "no memory for its rings, which count as locked memory before Linux 5.12: raise the limit \
+            "cannot allocate io_uring rings, which count as locked memory before Linux 5.12: raise the limit \
              (ulimit -l, LimitMEMLOCK=) ({error})"
         ),
         _ => error.to_string(),

@@ -90,7 +90,7 @@ impl Readiness {
         if !self.is_refusing.replace(added.is_err())
             && let Err(error) = &added
         {
-            tracing::warn!(%error, "cannot watch more connections: see fs.epoll.max_user_watches");
+            tracing::warn!(%error, "epoll registration failed; check fs.epoll.max_user_watches");
         }
         added?;
         let mut places = self.places.borrow_mut();
@@ -181,5 +181,5 @@ async fn look_again_and_again(handle: Handle, epoll: EventStream, start: StartRe
         }
     }
     // The epoll instance cannot fail. If it did, no client would be read again.
-    panic!("the descriptor that watches clients failed");
+    panic!("client epoll descriptor failed");
 }

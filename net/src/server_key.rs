@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn what_is_signed_on_p521_verifies() {
-        let pem = include_bytes!("../tests/fixtures/p521.key");
+        let pem = include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/p521.key"));
         let key = P521::read(&PrivateKeyDer::from_pem_slice(pem).unwrap()).unwrap();
         let signature = Signature::from_der(&key.sign(b"message").unwrap()).unwrap();
         VerifyingKey::from(&key.0).verify(b"message", &signature).unwrap();

@@ -169,7 +169,7 @@ impl Seed {
         if let Some(cpu) = self.cpu
             && let Err(error) = pin::pin(cpu)
         {
-            tracing::warn!(%error, shard = self.shard.0, cpu, "cannot pin the shard to its CPU");
+            tracing::warn!(%error, shard = self.shard.0, cpu, "failed to pin shard to CPU");
         }
         let waker = self.waker.ok_or(io::ErrorKind::InvalidInput)?;
         let mut runtime = rt::build(self.driver, self.net.ring)?;

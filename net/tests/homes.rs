@@ -106,12 +106,12 @@ fn one_that_ends_meanwhile_is_answered_and_gives_its_place_back() {
         for first in [&b""[..], b"half", b">0", b">1", b">2"] {
             let mut stream = node.connect();
             stream.write_all(first).unwrap();
-            wait_until(|| admission.count() == 1, || format!("{driver:?}: no place is taken"));
-            assert!(is_closed(&mut node.connect()), "{driver:?}: it counts from the accept on");
+            wait_until(|| admission.count() == 1, || format!("{driver:?}: no permit was acquired"));
+            assert!(is_closed(&mut node.connect()), "{driver:?}: the limit must apply from accept");
             stream.shutdown(Shutdown::Write).unwrap();
             assert_eq!(read(&mut stream, first.len()), first, "{driver:?}");
             assert!(is_closed(&mut stream), "{driver:?}");
-            wait_until(|| admission.count() == 0, || format!("{driver:?}: the place is kept"));
+            wait_until(|| admission.count() == 0, || format!("{driver:?}: the permit was not released"));
         }
     }
 }

@@ -53,7 +53,7 @@ fn under_a_filter() {
 
 #[test]
 fn a_node_falls_back_to_epoll_and_says_why() {
-    for (error, reason) in [(libc::EPERM, "forbidden"), (libc::ENOSYS, "not in this kernel")] {
+    for (error, reason) in [(libc::EPERM, "forbidden"), (libc::ENOSYS, "not supported by this kernel")] {
         let output = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "under_a_filter", "--nocapture"])
             .env(ERROR, error.to_string())

@@ -300,7 +300,7 @@ fn whoever_pauses_goes_on_after_a_turn() {
             });
             |_: Now, _: &mut Inbox, _: &mut Outbox| IDLE
         });
-        wait_until(|| right.load(Ordering::SeqCst) == 100, || "somebody waits".to_owned());
+        wait_until(|| right.load(Ordering::SeqCst) == 100, || "a task did not resume".to_owned());
     }
 }
 
@@ -354,7 +354,7 @@ fn an_envelope_to_the_own_shard_arrives() {
                 IDLE
             }
         });
-        wait_until(|| seen.load(Ordering::SeqCst) == 999, || "it did not".to_owned());
+        wait_until(|| seen.load(Ordering::SeqCst) == 999, || "envelopes were not delivered".to_owned());
     }
 }
 

@@ -120,7 +120,7 @@ fn large_messages_come_back_whole_and_leave_in_few_records() {
         assert!(sent < 1_100_000, "{sent} bytes for a million");
         wait_until(
             || node.sum(|counters| counters.output_size.get()) == 0,
-            || "output is counted that has left".to_owned(),
+            || "sent output is still counted".to_owned(),
         );
     }
 }
@@ -295,7 +295,7 @@ fn a_slow_reader_costs_only_itself() {
         slow.sock.set_write_timeout(Some(Duration::from_millis(200))).unwrap();
         let begin = Instant::now();
         while slow.write_all(&[7; 64 << 10]).is_ok() {
-            assert!(begin.elapsed() < PATIENCE, "nothing stops a client that does not read");
+            assert!(begin.elapsed() < PATIENCE, "the slow reader was not disconnected");
             check_echo(&mut other, b"quick");
         }
         node.wait_for(1, |counters| counters.closed_slow.get());
@@ -330,12 +330,12 @@ fn files_that_are_of_no_use_are_named() {
     let error = |chain: &str, key: &str| {
         ClientTls::new(pem("a.crt", chain), pem("a.key", key)).unwrap_err().to_string()
     };
-    assert_eq!(error("", &key), "a.crt holds no certificate in PEM form");
-    assert_eq!(error(&chain, &chain), "a.key holds no private key in PEM form");
+    assert_eq!(error("", &key), "a.crt contains no certificate in PEM format");
+    assert_eq!(error(&chain, &chain), "a.key contains no private key in PEM format");
     let strange = error(&chain, &other.signing_key.serialize_pem());
     assert!(strange.starts_with("a.crt and a.key: "), "{strange}");
     let cut = error(&chain[..chain.len() / 2], &key);
-    assert!(cut.starts_with("a.crt: it has a BEGIN line without"), "{cut}");
+    assert!(cut.starts_with("a.crt: BEGIN line has no matching"), "{cut}");
 }
 
 /// Accepts every certificate. The test checks only that the node can present it and sign with its

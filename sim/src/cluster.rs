@@ -128,7 +128,7 @@ impl Cluster {
             for _ in 0..dice.between(1, 4) {
                 sleep(Duration::from_millis(dice.between(0, 3_000))).await;
                 let node = *dice.pick(&nodes);
-                cluster.story.tell(|| format!("node {} dies", node.0));
+                cluster.story.tell(|| format!("node {} crashes", node.0));
                 cluster.kill(node, dice.chance(50));
                 sleep(Duration::from_millis(dice.between(0, 1_500))).await;
                 cluster.launch(node);
@@ -177,23 +177,23 @@ impl Cluster {
         self.add_seat(node, FORMAT);
         let mut seats = self.seats.borrow_mut();
         let address = seats[&through].address.clone();
-        seats.get_mut(&node).expect("a seat").join = Some((through, address));
+        seats.get_mut(&node).expect("node exists").join = Some((through, address));
         node
     }
 
     /// Changes the address of a stopped node.
     pub fn move_away(&self, node: NodeId) {
         let mut seats = self.seats.borrow_mut();
-        let seat = seats.get_mut(&node).expect("a seat");
-        assert!(seat.process.is_none(), "it runs");
+        let seat = seats.get_mut(&node).expect("node exists");
+        assert!(seat.process.is_none(), "node must be stopped");
         seat.address.push('\'');
     }
 
     /// Replaces a stopped node's disk and returns the old one.
     pub fn change_disk(&self, node: NodeId, disk: Rc<Disk>) -> Rc<Disk> {
         let mut seats = self.seats.borrow_mut();
-        let seat = seats.get_mut(&node).expect("a seat");
-        assert!(seat.process.is_none(), "it runs");
+        let seat = seats.get_mut(&node).expect("node exists");
+        assert!(seat.process.is_none(), "node must be stopped");
         std::mem::replace(&mut seat.disk, disk)
     }
 
@@ -290,7 +290,7 @@ impl Cluster {
     pub fn launch(self: &Rc<Self>, node: NodeId) {
         let (process, fatal) = self.start(node);
         let mut seats = self.seats.borrow_mut();
-        let seat = seats.get_mut(&node).expect("a seat");
+        let seat = seats.get_mut(&node).expect("node exists");
         (seat.is_wanted, seat.process) = (true, Some(process.clone()));
         drop(seats);
         self.story.tell(|| format!("node {} starts", node.0));
@@ -313,8 +313,8 @@ impl Cluster {
             .filter(|(_, seat)| seat.process.is_some())
             .map(|(node, _)| *node)
             .collect();
-        let seat = seats.get_mut(&node).expect("a seat");
-        assert!(seat.process.is_none(), "it runs already");
+        let seat = seats.get_mut(&node).expect("node exists");
+        assert!(seat.process.is_none(), "node must be stopped");
         let mut members = seat.list.clone();
         if self.planted == Some(Planted::FoundsUnheard) {
             // Treat unreachable nodes as empty and leave them out.
@@ -359,7 +359,7 @@ impl Cluster {
         let foreign = Rc::new(Disk::new(dice, self.planted));
         let own = self.change_disk(node, foreign.clone());
         let seat = |change: &dyn Fn(&mut Seat)| {
-            change(self.seats.borrow_mut().get_mut(&node).expect("a seat"));
+            change(self.seats.borrow_mut().get_mut(&node).expect("node exists"));
         };
         let (list, join, address) = {
             let seats = self.seats.borrow();
@@ -417,7 +417,7 @@ impl Cluster {
         if !self.process(process.node).is_some_and(is_same) {
             return;
         }
-        self.story.tell(|| format!("node {} can't go on, and ends", process.node.0));
+        self.story.tell(|| format!("node {} exits after a fatal error", process.node.0));
         self.end(process.node, true);
         sleep(Duration::from_millis(AGAIN_MS)).await;
         let is_free = {
@@ -433,7 +433,7 @@ impl Cluster {
     /// too.
     pub fn kill(&self, node: NodeId, told: bool) {
         let mut seats = self.seats.borrow_mut();
-        seats.get_mut(&node).expect("a seat").is_wanted = false;
+        seats.get_mut(&node).expect("node exists").is_wanted = false;
         drop(seats);
         self.end(node, told);
     }
@@ -442,7 +442,7 @@ impl Cluster {
         let process = self.seats.borrow_mut().get_mut(&node).and_then(|seat| seat.process.take());
         let Some(process) = process else { return };
         let known = process.common.gate.common.metadata.read(Clone::clone);
-        self.seats.borrow_mut().get_mut(&node).expect("a seat").known = Some(known);
+        self.seats.borrow_mut().get_mut(&node).expect("node exists").known = Some(known);
         self.network.close(node, told);
         if told {
             process.desks.iter().for_each(|desk| desk.reset_all());
@@ -456,20 +456,20 @@ impl Cluster {
     pub fn wipe(&self, node: NodeId) {
         let disk = Disk::new(Dice::of(self.dice.borrow_mut().next(), "disk"), self.planted);
         let mut seats = self.seats.borrow_mut();
-        let seat = seats.get_mut(&node).expect("a seat");
-        assert!(seat.process.is_none(), "it runs");
+        let seat = seats.get_mut(&node).expect("node exists");
+        assert!(seat.process.is_none(), "node must be stopped");
         seat.disk = Rc::new(disk);
         seat.lost.clone_from(&seat.known);
     }
 
     /// Changes a node's shard count from its next start.
     pub fn reshard(&self, node: NodeId, shard_count: u16) {
-        self.seats.borrow_mut().get_mut(&node).expect("a seat").shard_count = shard_count;
+        self.seats.borrow_mut().get_mut(&node).expect("node exists").shard_count = shard_count;
     }
 
     /// Upgrades a node to the newest release from its next start.
     pub fn upgrade(&self, node: NodeId) {
-        self.seats.borrow_mut().get_mut(&node).expect("a seat").format = FORMAT;
+        self.seats.borrow_mut().get_mut(&node).expect("node exists").format = FORMAT;
     }
 
     /// Stops a node gracefully: transfers leadership, drains clients and exits.
@@ -511,7 +511,7 @@ impl Cluster {
             }
             if look % 1_000 == 0 {
                 self.story
-                    .tell(|| format!("node {} does not serve yet: {}", node.0, self.copies()));
+                    .tell(|| format!("node {} is not ready: {}", node.0, self.copies()));
             }
             sleep(Duration::from_millis(20)).await;
         }
@@ -524,7 +524,7 @@ impl Cluster {
                 return;
             }
             if look % 400 == 0 {
-                self.story.tell(|| format!("not whole yet: {}", self.copies()));
+                self.story.tell(|| format!("not fully replicated: {}", self.copies()));
             }
             sleep(Duration::from_millis(50)).await;
         }

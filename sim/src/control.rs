@@ -125,7 +125,7 @@ impl Host for SimHost {
             Ok(ControlRequest::Here { .. } | ControlRequest::Addresses { .. })
         );
         if is_address && self.common.planted == Some(Planted::AddressUntold) {
-            return async { Err("planted".to_owned()) }.boxed_local();
+            return async { Err("injected failure".to_owned()) }.boxed_local();
         }
         self.links.control(to, place, request)
     }

@@ -263,7 +263,7 @@ impl Faults {
             // for it.
             let process = cluster.launch_hidden(node);
             self.wait(2_000, 5_000).await;
-            assert!(!process.is_ready(), "node {} serves beside its cluster", node.0);
+            assert!(!process.is_ready(), "node {} bootstrapped a second cluster", node.0);
             cluster.end_hidden(&process);
             cluster.configure();
             cluster.launch(node);

@@ -20,7 +20,7 @@
     clippy::cast_possible_truncation,
     clippy::wildcard_enum_match_arm,
     clippy::large_futures,
-    reason = "a run stops at the first surprise, and says so"
+    reason = "a panic ends the run and is reported as a violation"
 )]
 
 pub mod case;

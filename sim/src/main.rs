@@ -19,14 +19,14 @@ use jindou_sim::{
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "\
-Plays whole clusters in one thread each, under virtual time, and holds what clients saw against
-the promises G1 to G16.
+Simulates clusters, one per thread, under virtual time and checks client histories against
+guarantees G1 to G16.
 
-cargo xtask sim --seed N [--trace | --effects] [--shrink]    one seed: what broke, or its story
-cargo xtask sim --seeds COUNT [--from N]                     many, on all cores
-cargo xtask sim --planted COUNT                              how many seeds find each planted fault
+cargo xtask sim --seed N [--trace | --effects] [--shrink]    run, trace or shrink one seed
+cargo xtask sim --seeds COUNT [--from N]                     run many seeds on all cores
+cargo xtask sim --planted COUNT                              find the first seed that detects each injected bug
 
---with FAULT    with one of the faults that can be planted, by its name in sim/src/planted.rs";
+--with FAULT    inject a bug, named as in sim/src/injected_bugs.rs";
 
 struct Options {
     seed: Option<u64>,
@@ -110,13 +110,13 @@ fn play_one(seed: u64, options: &Options) -> bool {
         "{} acknowledged in {:.1} s; {}",
         outcome.acked,
         seconds(outcome.time_ns),
-        if outcome.violations.is_empty() { "all promises hold" } else { "broken:" },
+        if outcome.violations.is_empty() { "no violations" } else { "violations:" },
     );
     outcome.violations.iter().for_each(|violation| println!("  {violation}"));
     outcome.violations.is_empty()
 }
 
-#[expect(clippy::cast_precision_loss, reason = "for people")]
+#[expect(clippy::cast_precision_loss, reason = "display only")]
 fn seconds(time_ns: u64) -> f64 {
     time_ns as f64 / 1e9
 }
@@ -135,7 +135,7 @@ fn play_many(from: u64, count: u64) -> bool {
         }
         let at = done.fetch_add(1, Ordering::Relaxed) + 1;
         if stderr().is_terminal() {
-            eprint!("\r{at} of {count} seeds, {} broken ", lock().len());
+            eprint!("\r{at} of {count} seeds, {} failed ", lock().len());
             // Progress output is best effort.
             let _ = stderr().flush();
         }
@@ -143,7 +143,7 @@ fn play_many(from: u64, count: u64) -> bool {
     let broken = lock();
     let (hours, took) = (seconds(time_ns.into_inner()) / 3_600.0, start.elapsed().as_secs_f64());
     println!(
-        "\n{count} seeds from {from}: {} broken; {hours:.1} simulated hours in {took:.0} s",
+        "\n{count} seeds from {from}: {} failed; {hours:.1} simulated hours in {took:.0} s",
         broken.len()
     );
     let mut rules: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
@@ -160,7 +160,7 @@ fn play_many(from: u64, count: u64) -> bool {
         println!("  {rule}: {} seeds, first {first:?}", seeds.len());
     }
     if let Some(seed) = broken.keys().next() {
-        println!("play one again: cargo xtask sim --seed {seed} --trace");
+        println!("replay: cargo xtask sim --seed {seed} --trace");
     }
     broken.is_empty()
 }

@@ -189,7 +189,7 @@ impl Process {
                     control
                         .reconcile()
                         .await
-                        .expect("nobody puts a disk back of when it was alone");
+                        .expect("no scenario restores a disk from before the cluster grew");
                 }
             });
         }

@@ -78,7 +78,7 @@ pub fn play(case: &Case, detail: Detail) -> Outcome {
     }));
     let mut outcome = match played {
         Ok(Ok(outcome)) => outcome,
-        Ok(Err(_)) => broken("liveness", format!("it never comes to rest within {TIME_MAX:?}")),
+        Ok(Err(_)) => broken("liveness", format!("the cluster did not settle within {TIME_MAX:?}")),
         Err(_) => {
             let text = PANIC.with(|panic| panic.borrow_mut().take()).unwrap_or_default();
             broken("panic", text)
@@ -95,11 +95,11 @@ fn broken(rule: &'static str, text: String) -> Outcome {
 
 async fn whole(case: &Case, story: Rc<Story>) -> Outcome {
     let cluster = Cluster::found(case, story.clone()).await;
-    story.tell(|| "all nodes serve".to_owned());
+    story.tell(|| "all nodes are ready".to_owned());
     let outcome = exercise(case, &cluster).await;
     let outcome = outcome.unwrap_or_else(|Violation { rule, text }| broken(rule, text));
     for violation in &outcome.violations {
-        story.tell(|| format!("broken: {violation}"));
+        story.tell(|| format!("violation: {violation}"));
     }
     for node in cluster.nodes() {
         cluster.kill(node, false);
@@ -137,7 +137,7 @@ async fn exercise(case: &Case, cluster: &Rc<Cluster>) -> Result<Outcome, Violati
     } else {
         sleep(Duration::from_millis(dice.between(1_000, 5_000))).await;
     }
-    cluster.story.tell(|| "no more faults, and nothing new is sent".to_owned());
+    cluster.story.tell(|| "faults and new sends have stopped".to_owned());
     let (history, undrained) = world.settle(clients).await;
     let limits = history::Limits { is_crowded: true, ..history::Limits::default() };
     let mut violations = history::check_within(&history, &limits);

@@ -309,7 +309,7 @@ impl ShardThread {
             positions: common.gate.positions.clone(),
             options,
         })
-        .expect("the options are right");
+        .expect("options are valid");
         mail.groups.replace(Some(groups.clone()));
         let host = host(desk.clone(), groups.clone(), links.clone());
         let control = Rc::new(Control::new(Rc::new(host), common.gate.common.clone()));
@@ -540,7 +540,7 @@ fn read(event: &Event, format: u8) {
 fn rows_of(result: Result<Outcome, StorageError>) -> Rows {
     match result {
         Ok(Outcome::Rows(rows)) => rows,
-        Ok(other) => panic!("the state lane answered another question: {other:?}"),
+        Ok(other) => panic!("unexpected state store result: {other:?}"),
         Err(error) => Rows::Failed(error.to_string()),
     }
 }

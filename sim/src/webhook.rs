@@ -66,7 +66,7 @@ impl Receiver {
 /// Reads uid, device flag, online, connection, and two counts (docs/http-api.md#useronlinestatus).
 fn status_of(item: &str) -> Status {
     let parts: Vec<&str> = item.rsplitn(6, '-').collect();
-    let [_, _, _, online, flag, uid] = parts[..] else { panic!("a strange item {item}") };
+    let [_, _, _, online, flag, uid] = parts[..] else { panic!("malformed status item {item}") };
     let device_flag = flag.parse().expect("a device flag");
     Status { uid: uid.to_owned(), device_flag, is_online: online == "1" }
 }

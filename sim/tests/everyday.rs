@@ -1,6 +1,6 @@
 //! The seeds run for every change. To run more: `cargo xtask sim --seeds 10000`.
 
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Mutex;
 
@@ -19,7 +19,7 @@ fn g1_to_g16_hold_whatever_happens() {
     let broken = broken.into_inner().unwrap();
     assert!(
         broken.is_empty(),
-        "{}\nplay a seed again: cargo xtask sim --seed N --trace",
+        "{}\nreplay: cargo xtask sim --seed N --trace",
         broken.join("\n")
     );
 }

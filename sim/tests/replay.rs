@@ -6,7 +6,7 @@ use jindou_sim::{Case, Detail, play};
 fn the_same_seed_twice_gives_the_same_story_byte_for_byte() {
     for (seed, detail) in [(3, Detail::Effects), (28, Detail::Story), (40, Detail::Story)] {
         let [first, second] = [0, 1].map(|_| play(&Case::of(seed), detail));
-        assert!(first.lines.len() > 100, "seed {seed} tells of nothing");
+        assert!(first.lines.len() > 100, "the trace of seed {seed} is too short");
         let differs = first.lines.iter().zip(&second.lines).find(|(a, b)| a != b);
         assert_eq!(differs, None, "seed {seed}");
         assert_eq!(first.lines.len(), second.lines.len());

@@ -5,20 +5,7 @@ use clap::{Args, Subcommand};
 /// Inspect and administer a running cluster.
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Any node of the cluster may be asked. It answers with what it can find out:\n\
-    nodes that do not answer it in time are shown as offline.\n\n\
-    Changes need the manager token (managerToken, WK_MANAGERTOKEN). Where none is set, they are\n\
-    taken from the node's own machine only.\n\n\
-    Examples:\n  \
-    jindou cluster status\n  \
-    jindou cluster status --server http://10.0.0.2:5001 --token SECRET\n  \
-    jindou cluster wait                     between the nodes of a rolling restart\n  \
-    jindou cluster move 17 1001 1004        slot 17: node 1004 takes the place of 1001\n  \
-    jindou cluster drain 1002               others lead from now on: node 1002 may be stopped\n  \
-    jindou cluster resume 1002              it leads its share again\n  \
-    jindou cluster remove 1002              node 1002 gives all away, wait until it is gone\n  \
-    jindou cluster replace 1003 10.0.0.7:11110\n  \
-    jindou cluster recover 1001             the others are lost for ever: 1001 goes on alone"
+    after_help = "Any node can serve these commands. Peers that do not respond to it in time are shown as offline.\n\nChanges require the manager token (managerToken, WK_MANAGERTOKEN). If none is set, they are\naccepted only from the node's own machine.\n\nExamples:\n  jindou cluster status\n  jindou cluster status --server http://10.0.0.2:5001 --token SECRET\n  jindou cluster wait                     run between nodes during a rolling restart\n  jindou cluster move 17 1001 1004        move slot 17 from node 1001 to node 1004\n  jindou cluster drain 1002               transfer leadership so that node 1002 can stop\n  jindou cluster resume 1002              undo the drain\n  jindou cluster remove 1002              move all replicas off node 1002 and remove it\n  jindou cluster replace 1003 10.0.0.7:11110\n  jindou cluster recover 1001             continue with node 1001 after permanent quorum loss"
 )]
 pub struct ClusterArgs {
     /// HTTP API URL of any node [default: httpAddr of the local configuration]

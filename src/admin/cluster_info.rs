@@ -33,20 +33,18 @@ impl Recovery {
     pub(super) fn show(&self, node: u16, out: &mut dyn Write) -> io::Result<()> {
         writeln!(
             out,
-            "node {node} is a cluster of its own now, with {} slots as it had them. What was acknowledged in the last \
-             moments before the loss may be missing.",
+            "node {node} is now a single-node cluster with {} recovered slots. Writes acknowledged just before the failure may be missing.",
             self.kept.iter().filter(|slot| **slot != u16::MAX).count()
         )?;
         if !self.doubtful.is_empty() {
-            writeln!(out, "MAY LACK MUCH, their copies were not whole: {}", named(&self.doubtful))?;
+            writeln!(out, "INCOMPLETE replicas, which may lack much data: {}", named(&self.doubtful))?;
         }
         if !self.lost.is_empty() {
-            writeln!(out, "LOST, it held no copy, they begin empty: {}", named(&self.lost))?;
+            writeln!(out, "LOST, no local replica, now empty: {}", named(&self.lost))?;
         }
         writeln!(
             out,
-            "The other nodes may join again, each from an empty directory. One of them that still has data belongs to \
-             the old cluster and is refused."
+            "The other nodes can rejoin with empty data directories. A node that still has data belongs to the old cluster and is rejected."
         )
     }
 }
@@ -54,7 +52,7 @@ impl Recovery {
 /// Formats slot numbers; `u16::MAX` is the metadata group.
 fn named(slots: &[u16]) -> String {
     let name = |slot: &u16| match *slot {
-        u16::MAX => "the cluster's own group".to_owned(),
+        u16::MAX => "the metadata group".to_owned(),
         slot => format!("slot {slot}"),
     };
     slots.iter().map(name).collect::<Vec<_>>().join(", ")
@@ -304,8 +302,7 @@ impl ClusterInfo {
         let led = self.slots.len().saturating_sub(without.len());
         writeln!(
             out,
-            "\n{} slots: {led} have a leader, {} under-replicated (fewer than {} copies on nodes \
-             that answer), {} moving",
+            "\n{} slots: {led} have a leader, {} under-replicated (fewer than {} live replicas), {} moving",
             self.slots.len(),
             self.under_replicated(),
             self.copies_wanted(),

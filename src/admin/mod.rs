@@ -71,7 +71,7 @@ impl Server {
         if let Some(url) = &args.server {
             return Ok(Server { url: url.clone(), token: given });
         }
-        let config = load().context("no --server is given, and the settings can't be read")?;
+        let config = load().context("failed to load the configuration, and --server is not set")?;
         let of_settings = || {
             let token = config.admission.manager_token.as_ref();
             token.map(|token| token.reveal().to_owned())
@@ -96,8 +96,7 @@ impl Server {
                 self.ask("POST", &format!("/cluster/slots/{slot}/migrate"), &body)?;
                 writeln!(
                     out,
-                    "slot {slot} moves from node {from} to node {to}; `jindou cluster status` \
-                     counts it as moving until it is there"
+                    "moving slot {slot} from node {from} to node {to}; follow the progress with `jindou cluster status`"
                 )?;
                 Ok(())
             }
@@ -108,31 +107,28 @@ impl Server {
                 // Fail so that a script does not proceed to stop the node.
                 ensure!(
                     halted == 0,
-                    "node {node} leads nothing; do not stop it: {halted} slots would lose their \
-                     majority and take no writes"
+                    "node {node} is drained; do not stop it: {halted} slots would lose quorum and reject writes"
                 );
                 ensure!(
                     !cluster_info.metadata_needs((*node).into()),
-                    "node {node} leads nothing; do not stop it: the metadata group would lose its quorum"
+                    "node {node} is drained; do not stop it: the metadata group would lose its quorum"
                 );
                 writeln!(
                     out,
-                    "node {node} leads nothing and may be stopped; `jindou cluster resume {node}` \
-                     gives it its share again"
+                    "node {node} is drained and may be stopped; undo with `jindou cluster resume {node}`"
                 )?;
                 Ok(())
             }
             ClusterCommand::Resume { node } => {
                 self.ask("POST", &format!("/cluster/nodes/{node}/resume"), "{}")?;
-                writeln!(out, "node {node} gets its share to lead again")?;
+                writeln!(out, "node {node} resumed; it is eligible for leadership again")?;
                 Ok(())
             }
             ClusterCommand::Remove { node, no_wait } => {
                 self.ask("POST", &format!("/cluster/nodes/{node}/remove"), "{}")?;
                 writeln!(
                     out,
-                    "node {node} is being removed; this goes on by itself, `jindou cluster keep \
-                     {node}` takes it back"
+                    "removing node {node} in the background; cancel with `jindou cluster keep {node}`"
                 )?;
                 if *no_wait {
                     return Ok(());
@@ -141,7 +137,7 @@ impl Server {
             }
             ClusterCommand::Keep { node } => {
                 self.ask("POST", &format!("/cluster/nodes/{node}/keep"), "{}")?;
-                writeln!(out, "node {node} stays")?;
+                writeln!(out, "node {node} remains a member")?;
                 Ok(())
             }
             ClusterCommand::Replace { node, addr } => {
@@ -149,8 +145,7 @@ impl Server {
                 self.ask("POST", &format!("/cluster/nodes/{node}/replace"), &body)?;
                 writeln!(
                     out,
-                    "node {node} is from now on expected at {addr}. Start it there with \
-                     WK_CLUSTER_NODEID={node}; an empty data directory is filled by the others"
+                    "node {node} is now expected at {addr}. Start it there with WK_CLUSTER_NODEID={node}; an empty data directory is restored from the other nodes"
                 )?;
                 Ok(())
             }
@@ -161,7 +156,7 @@ impl Server {
                 let body = serde_json::json!({ "node": node }).to_string();
                 let answer = self.ask("POST", "/cluster/recover", &body)?;
                 let recovery: Recovery = serde_json::from_str(&answer)
-                    .context("POST /cluster/recover: not what was expected")?;
+                    .context("POST /cluster/recover: invalid response")?;
                 recovery.show(*node, out)?;
                 Ok(())
             }
@@ -210,11 +205,11 @@ impl Server {
         pause: Duration,
     ) -> anyhow::Result<ClusterInfo> {
         let (mut was_drained, mut told) = (false, None);
-        self.follow("the draining", pause, |cluster_info| {
+        self.follow("the drain", pause, |cluster_info| {
             let is_drained = cluster_info.node(node).is_some_and(Node::is_drained);
             ensure!(
                 is_drained || !was_drained,
-                "node {node} is drained no longer: somebody has resumed or removed it"
+                "node {node} is no longer drained: it was resumed or removed"
             );
             was_drained = is_drained;
             let Some(left) = cluster_info.left_to_drain(node) else {
@@ -239,11 +234,11 @@ impl Server {
         let (mut was_leaving, mut told) = (false, None);
         self.follow("the removal", pause, |cluster_info| {
             let Some(member) = cluster_info.node(node) else {
-                writeln!(out, "node {node} is removed: it can be stopped")?;
+                writeln!(out, "node {node} was removed and can be stopped")?;
                 return Ok(Some(()));
             };
             if was_leaving && !member.is_leaving() {
-                bail!("node {node} stays: somebody took its removal back");
+                bail!("the removal of node {node} was cancelled");
             }
             was_leaving = was_leaving || member.is_leaving();
             let share = cluster_info.share(node);
@@ -273,8 +268,7 @@ impl Server {
                 }
                 Err(error) if failures == FAILURES_MAX => {
                     return Err(error.context(format!(
-                        "{what} goes on, but this server does not tell how far it is; ask \
-                         another node with `jindou cluster status --server URL`"
+                        "{what} continues, but this server is not reporting progress; query another node with `jindou cluster status --server URL`"
                     )));
                 }
                 Err(_) => failures += 1,
@@ -286,9 +280,9 @@ impl Server {
     fn cluster_info(&self) -> anyhow::Result<ClusterInfo> {
         let text = self.ask("GET", "/cluster/info", "")?;
         let cluster_info: ClusterInfo =
-            serde_json::from_str(&text).context("GET /cluster/info: not what was expected")?;
+            serde_json::from_str(&text).context("GET /cluster/info: invalid response")?;
         // An empty response must not be reported as healthy.
-        ensure!(!cluster_info.is_empty(), "GET /cluster/info: it tells of no nodes or no slots");
+        ensure!(!cluster_info.is_empty(), "GET /cluster/info: the response lists no nodes or no slots");
         Ok(cluster_info)
     }
 
@@ -306,21 +300,19 @@ impl Server {
         let (status, text) = self
             .api(self.token.as_deref())
             .ask(method, path, body)
-            .with_context(|| format!("{} does not answer; --server names another", self.shown()))?;
+            .with_context(|| format!("{} is unreachable; select another node with --server", self.shown()))?;
         match status {
             200 => Ok(text),
             401 => bail!(
-                "the server wants its manager token: --token or WK_MANAGERTOKEN (the settings' \
-                 managerToken)"
+                "the server requires its manager token (managerToken): use --token or WK_MANAGERTOKEN"
             ),
             403 => bail!(
-                "no managerToken is set there, so the server takes changes from its own machine \
-                 only, of its own user and root: run this there as one of them, or set one"
+                "the server has no managerToken, so it accepts changes only from its own machine, from its own user or root: run the command there, or set a token"
             ),
-            404 => bail!("{} has no {path}: it is no Jindou with a cluster", self.shown()),
+            404 => bail!("{} has no {path}: not a Jindou cluster node", self.shown()),
             _ => match serde_json::from_str::<Refusal>(&text) {
-                Ok(refusal) => bail!("refused: {}", refusal.msg.escape_debug()),
-                Err(_) => bail!("{method} {path} answered {status}"),
+                Ok(refusal) => bail!("request rejected: {}", refusal.msg.escape_debug()),
+                Err(_) => bail!("{method} {path} returned {status}"),
             },
         }
     }

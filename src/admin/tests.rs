@@ -36,7 +36,7 @@ fn read(socket: &mut TcpStream) -> String {
                 return request;
             }
         }
-        assert_ne!(size, 0, "cut off: {request}");
+        assert_ne!(size, 0, "truncated request: {request}");
     }
 }
 
@@ -94,7 +94,7 @@ NODE  ADDRESS         ONLINE  STATUS   SLOTS  LEADS  VERSION
 1003  10.0.0.3:11110  yes     joined       3      1
 1002  10.0.0.2:11110  yes     joined       3      1
 
-3 slots: 3 have a leader, 0 under-replicated (fewer than 3 copies on nodes that answer), 0 moving
+3 slots: 3 have a leader, 0 under-replicated (fewer than 3 live replicas), 0 moving
 "
     );
     let (head, body) = asked[0].split_once("\r\n\r\n").unwrap();
@@ -139,7 +139,7 @@ NODE  ADDRESS       ONLINE  STATUS   SLOTS  LEADS  VERSION
 1004  -             yes     joined       0      0
 1005  -             no      unknown      0      0
 
-3 slots: 2 have a leader, 2 under-replicated (fewer than 2 copies on nodes that answer), 2 moving
+3 slots: 2 have a leader, 2 under-replicated (fewer than 2 live replicas), 2 moving
 moving: slot 1, slot 2
 "
     );
@@ -183,7 +183,7 @@ fn changes_are_posted() {
         let (out, outcome, _) = play(&command, [refused("slot \\u001b not found")]);
         assert_eq!(
             (out.as_str(), outcome),
-            ("", Err("refused: slot \\u{1b} not found".to_owned()))
+            ("", Err("request rejected: slot \\u{1b} not found".to_owned()))
         );
     }
 }
@@ -210,11 +210,11 @@ fn a_drained_node_is_watched_until_others_lead() {
         "\
 node 1002 still leads 1 slots, 0 have no leader
 node 1002 still leads 0 slots, 1 have no leader
-node 1002 leads nothing and may be stopped; `jindou cluster resume 1002` gives it its share again
+node 1002 is drained and may be stopped; undo with `jindou cluster resume 1002`
 "
     );
     let (_, outcome, _) = play(&command, [ok(), info(Some(5), LED), info(Some(3), LED)]);
-    assert!(outcome.unwrap_err().starts_with("node 1002 is drained no longer"));
+    assert!(outcome.unwrap_err().starts_with("node 1002 is no longer drained"));
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn a_drained_node_that_others_need_must_not_be_stopped() {
         {"id":2,"leader":1003,"replicas":[1001,1002,1003],"empty":[1001]}"#;
     let command = ClusterCommand::Drain { node: 1002 };
     let (out, outcome, _) = play(&command, [ok(), info(Some(5), slots)]);
-    let wanted = "node 1002 leads nothing; do not stop it: 2 slots would lose their majority and take no writes";
+    let wanted = "node 1002 is drained; do not stop it: 2 slots would lose quorum and reject writes";
     assert_eq!((out.as_str(), outcome), ("", Err(wanted.to_owned())));
     // Another node is already offline.
     let (status, body) = info(Some(5), r#"{"leader":1001,"replicas":[1001,1002,1003]}"#);
@@ -309,33 +309,33 @@ fn a_removal_is_watched_until_the_node_is_gone() {
         [
             "node 1002 still holds 3 slots, leads 1",
             "node 1002 still holds 1 slots, leads 0",
-            "node 1002 is removed: it can be stopped",
+            "node 1002 was removed and can be stopped",
         ]
     );
     assert_eq!(asked.len(), 7);
 
     let (out, outcome, _) = play(&command, [ok(), info(Some(4), LED), info(Some(3), LED)]);
-    assert_eq!(outcome, Err("node 1002 stays: somebody took its removal back".to_owned()));
+    assert_eq!(outcome, Err("the removal of node 1002 was cancelled".to_owned()));
     assert!(out.contains("keep 1002"), "{out}");
 
     let answers = std::iter::once(ok()).chain((0..=FAILURES_MAX).map(|_| down()));
     let (_, outcome, _) = play(&command, answers);
     let text = outcome.unwrap_err();
-    assert!(text.starts_with("the removal goes on") && text.ends_with("answered 502"), "{text}");
+    assert!(text.starts_with("the removal continues") && text.ends_with("returned 502"), "{text}");
 
     let (out, outcome, _) = play(&command, [refused("node not found")]);
-    assert_eq!((out.as_str(), outcome), ("", Err("refused: node not found".to_owned())));
+    assert_eq!((out.as_str(), outcome), ("", Err("request rejected: node not found".to_owned())));
 }
 
 #[test]
 fn other_answers_are_explained() {
     for (status, body, wanted) in [
-        (401, "", "the server wants its manager token"),
+        (401, "", "the server requires its manager token"),
         (403, r#"{"msg":"没有权限","status":403}"#, "its own machine"),
         (404, "404 page not found", "has no /cluster/info"),
-        (501, r#"{"msg":"not implemented yet","status":501}"#, "refused: not implemented yet"),
-        (500, "", "GET /cluster/info answered 500"),
-        (200, "<html>", "not what was expected"),
+        (501, r#"{"msg":"not implemented yet","status":501}"#, "request rejected: not implemented yet"),
+        (500, "", "GET /cluster/info returned 500"),
+        (200, "<html>", "invalid response"),
         (200, "[1,[{}]]", "no nodes or no slots"),
         (200, "{}", "no nodes or no slots"),
         (200, r#"{"nodes":[{"id":1}]}"#, "no nodes or no slots"),
@@ -374,7 +374,7 @@ fn the_server_is_the_one_of_the_settings() {
     assert_eq!(with("httpAddr: 10.0.0.1:80", None, None), found("http://10.0.0.1:80", None));
     assert_eq!(with("httpAddr: '[::]:81'", None, None), found("http://[::1]:81", None));
 
-    let unread = || bail!("nobody reads settings for a server that is named");
+    let unread = || bail!("the configuration must not be read with --server");
     let server = Server::find(&args(Some("http://far:1"), None), None, unread).unwrap();
     assert_eq!(server, Server { url: "http://far:1".to_owned(), token: None });
     let error = Server::find(&args(None, None), None, || bail!("broken")).unwrap_err();

@@ -31,7 +31,7 @@ pub(super) struct Unreachable {
 
 const QUOTES: &[char] =
     &['"', '\'', '`', '“', '”', '„', '‘', '’', '«', '»', '「', '」', '＂', '＇'];
-const PLACEHOLDER: &str = "a placeholder that nobody has filled in";
+const PLACEHOLDER: &str = "unfilled placeholder";
 
 /// Validates and normalizes an address.
 pub(super) fn read(written: &str, form: Form) -> Result<Mended, Unreachable> {
@@ -39,11 +39,11 @@ pub(super) fn read(written: &str, form: Form) -> Result<Mended, Unreachable> {
     let trimmed = written.trim();
     let mut text = trimmed.trim_matches(QUOTES).trim().to_owned();
     if text != trimmed {
-        done.push("the quotes around it are left out");
+        done.push("removed the surrounding quotes");
     }
     if text.contains(['：', '／']) {
         text = text.replace('：', ":").replace('／', "/");
-        done.push("its full-width signs are read as plain ones");
+        done.push("replaced full-width punctuation with ASCII");
     }
     let (scheme, rest) = match text.split_once("://") {
         Some((scheme, rest)) => (Some(scheme.to_ascii_lowercase()), rest),
@@ -56,7 +56,7 @@ pub(super) fn read(written: &str, form: Form) -> Result<Mended, Unreachable> {
         return Err(Unreachable { host: host.to_owned(), why });
     }
     if has_stand_in(host) {
-        done.push("its host looks like a placeholder, and is taken as it is");
+        done.push("the host looks like a placeholder; using it unchanged");
     }
     let text = match form {
         Form::Host => host.to_owned(),
@@ -70,7 +70,7 @@ pub(super) fn read(written: &str, form: Form) -> Result<Mended, Unreachable> {
                 (Some("https"), "ws" | "wss") => "wss",
                 (Some(scheme), _) => scheme,
                 (None, _) => {
-                    done.push("its scheme is put in front");
+                    done.push("added the missing scheme");
                     usual
                 }
             };
@@ -100,14 +100,14 @@ fn why_unreachable(host: &str, port: Option<&str>) -> Option<&'static str> {
         return Some(PLACEHOLDER);
     }
     if host.parse::<Ipv6Addr>().is_ok_and(|ip| ip.is_unspecified()) || host == "0.0.0.0" {
-        return Some("the address to listen on everywhere, not one to be reached at");
+        return Some("a wildcard address is valid only for listening");
     }
     let is_name = |c: char| c.is_alphanumeric() || matches!(c, '.' | '-' | '_');
     if !host.chars().all(is_name) && host.parse::<Ipv6Addr>().is_err() {
         return Some("not a host name");
     }
     match port {
-        Some(port) if port.parse::<u16>().unwrap_or(0) == 0 => Some("the port is no number"),
+        Some(port) if port.parse::<u16>().unwrap_or(0) == 0 => Some("invalid port"),
         _ => None,
     }
 }

@@ -69,7 +69,7 @@ fn source(reader: &mut Reader<'_>) -> Option<KeySource> {
     }
     if !is_safe(&text) {
         let written = without_secrets(&text);
-        let why = "keys come by https, or by http from this machine".to_owned();
+        let why = "keys must be fetched by https, or by http from localhost".to_owned();
         reader.fatal.get_or_insert(ConfigError::Guard { key: key.name, written, why });
     }
     Some(KeySource::Address(text))

@@ -119,14 +119,14 @@ impl Cluster {
         }
         match self.init_nodes.iter().find(|member| member.id == self.node_id) {
             None => warnings.push(ConfigWarning::Conflict(format!(
-                "cluster.initNodes does not list this node ({}); a first start needs it there",
+                "cluster.initNodes does not list this node ({}), which is required for bootstrap",
                 self.node_id
             ))),
             Some(own) => {
                 if let Some(addr) = self.server_addr.as_ref().filter(|addr| **addr != own.addr) {
                     warnings.push(ConfigWarning::Conflict(format!(
                         "cluster.serverAddr {addr} differs from this node's entry {} in \
-                         cluster.initNodes, by which the others know it",
+                         cluster.initNodes, which its peers use",
                         own.addr
                     )));
                 }
@@ -152,7 +152,7 @@ fn request_timeout(reader: &mut Reader<'_>) -> Duration {
     let used = duration_text(REQUEST_MAX);
     if reader.differs(key) {
         reader.warnings.push(ConfigWarning::Conflict(format!(
-            "{} = {} counts as {used}: clients and back ends get an answer by then",
+            "{} = {} exceeds the maximum; using {used}",
             key.name,
             duration_text(written)
         )));
@@ -209,7 +209,7 @@ fn init_nodes(reader: &mut Reader<'_>) -> Result<Vec<Member>, ConfigError> {
         let fatal =
             |why| ConfigError::Nodes { key: keys::INIT_NODES.name, item: item.clone(), why };
         if item.contains(',') {
-            return Err(fatal("items are separated by blanks, not commas"));
+            return Err(fatal("separate items with spaces, not commas"));
         }
         let mut skip = |why: &str| {
             reader.warnings.push(ConfigWarning::Skipped {
@@ -221,22 +221,22 @@ fn init_nodes(reader: &mut Reader<'_>) -> Result<Vec<Member>, ConfigError> {
         let mut parts = item.split('@');
         let id = parts.next().unwrap_or("").trim();
         let Some(addr) = parts.next().map(str::trim).filter(|addr| !addr.is_empty()) else {
-            skip("wanted ID@HOST or ID@HOST:PORT");
+            skip("expected ID@HOST or ID@HOST:PORT");
             continue;
         };
         let Ok(id) = id.parse::<u64>() else {
-            skip("the id is not a number");
+            skip("the ID is not a number");
             continue;
         };
-        let id = member_id(id).ok_or_else(|| fatal("the id is not within 1 to 1023"))?;
+        let id = member_id(id).ok_or_else(|| fatal("the ID must be from 1 to 1023"))?;
         let addr = with_port(bare(addr));
         if members.insert(id, Member { id, addr }).is_some() {
-            skip("an earlier item with the same id; the last one counts");
+            skip("duplicate ID; the last item is used");
         }
     }
     match items.into_iter().next() {
         Some(item) if members.is_empty() => {
-            let why = "no item names a node: wanted ID@HOST or ID@HOST:PORT";
+            let why = "no valid item: expected ID@HOST or ID@HOST:PORT";
             Err(ConfigError::Nodes { key: keys::INIT_NODES.name, item, why })
         }
         _ => Ok(members.into_values().collect()),
@@ -259,7 +259,7 @@ fn seed(reader: &mut Reader<'_>) -> Result<Option<Member>, ConfigError> {
         Raw::Scalar { text, .. } => text.trim().to_owned(),
         Raw::List(items) => items.first().map(|item| item.trim().to_owned()).unwrap_or_default(),
         Raw::Nested => {
-            let why = "wanted one ID@HOST:PORT";
+            let why = "expected a single ID@HOST:PORT";
             return Err(ConfigError::Nodes { key: key.name, item: shown(key, raw), why });
         }
     };
@@ -268,13 +268,13 @@ fn seed(reader: &mut Reader<'_>) -> Result<Option<Member>, ConfigError> {
         return Ok(None);
     }
     let fatal = |why| ConfigError::Nodes { key: key.name, item: text.clone(), why };
-    let (id, addr) = text.split_once('@').ok_or_else(|| fatal("wanted ID@HOST:PORT"))?;
+    let (id, addr) = text.split_once('@').ok_or_else(|| fatal("expected ID@HOST:PORT"))?;
     let id = id.trim().parse().ok().and_then(member_id);
-    let id = id.ok_or_else(|| fatal("the id is not within 1 to 1023"))?;
+    let id = id.ok_or_else(|| fatal("the ID must be from 1 to 1023"))?;
     let addr = bare(addr.trim());
     let (host, port) = addr.rsplit_once(':').ok_or_else(|| fatal("the port is missing"))?;
     if host.is_empty() || host.contains(char::is_whitespace) || port.parse::<u16>().is_err() {
-        return Err(fatal("wanted ID@HOST:PORT"));
+        return Err(fatal("expected ID@HOST:PORT"));
     }
     let addr = addr.to_owned();
     reader.keep(key, text.clone(), origin.clone());

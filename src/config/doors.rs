@@ -15,64 +15,58 @@ impl Config {
         let admission = &self.admission;
         door(
             admission.manager_token.is_none() && !admission.draws_manager_token,
-            "managerToken is not set: whoever reaches the HTTP API may use all of it",
+            "managerToken is not set: the HTTP API requires no authentication",
         );
         let is_guest = |user: &ManagerUser| user.name == "guest" && user.password.is("guest");
         let manager_on = self.listen.manager.is_some();
         door(
             manager_on && self.manager_users.iter().any(is_guest),
-            "auth.users has guest with the password guest: whoever reaches the manager port may \
-             log in so and read",
+            "auth.users has guest with the password guest: anyone who can reach the manager port has read access",
         );
         door(
             self.jwt.secret.as_ref().is_some_and(|secret| secret.is(PUBLIC_JWT_SECRET)),
-            "jwt.secret is v2.2.5's published default: anybody can make a log-in of any manager \
-             user; leave it empty for a random one",
+            "jwt.secret is v2.2.5's published default: anyone can forge a manager login; leave it empty to generate one",
         );
         door(
             !admission.token_auth,
-            "tokenAuthOn is false: whoever reaches the client ports may connect as any user",
+            "tokenAuthOn is false: clients can connect as any user without authentication",
         );
         let visitors = admission.visitors_suffix.as_deref();
         door(
             admission.token_auth && visitors.is_some(),
             &format!(
-                "users whose uid ends in {} connect without a token; customerService.visitorsOn: false \
-                 ends that",
+                "users whose uid ends in {} connect without a token; disable with customerService.visitorsOn: false",
                 visitors.unwrap_or_default()
             ),
         );
         door(
             admission.origins.iter().any(|origin| origin == "*"),
-            "corsOrigins is *: a page of any site may call the HTTP API from the browser of whoever \
-             reaches it",
+            "corsOrigins is *: any website can call the HTTP API from a browser that can reach it",
         );
         door(
             manager_on && self.metrics.is_open(&self.listen),
-            "/metrics of the manager port has no token: whoever reaches it may read how many are online",
+            "metrics.token is not set: /metrics on the manager port requires no authentication",
         );
         door(
             self.listen.demo.is_some(),
-            "demo.on is true: whoever reaches its port gets the chat demo; demo.on: false ends that",
+            "demo.on is true: the chat demo is public; disable with demo.on: false",
         );
         door(
             self.listen.tls == Tls::None,
-            "clientTls is none: tokens and names of clients can be read on their way, unless clients \
-             come by wssAddr alone",
+            "clientTls is none: client tokens and uids are sent in plaintext, except on wssAddr",
         );
         door(
             !admission.encryption,
-            "disableEncryption is true: payloads travel readable unless TLS is in front",
+            "disableEncryption is true: payloads are sent in plaintext unless TLS is used",
         );
         door(
             self.plugins.upload_on,
-            "plugin.uploadOn is true: managers with the right pluginInstall may run any program on \
-             this machine as the node's user",
+            "plugin.uploadOn is true: manager users with the pluginInstall permission can run arbitrary code as the node's user",
         );
         let cluster = &self.cluster;
         door(
             cluster.secret.is_none() && cluster.tls.is_none() && !self.is_alone(),
-            "cluster.secret is not set: whoever reaches cluster.addr can join as a new node",
+            "cluster.secret is not set: any host that can reach cluster.addr can join the cluster",
         );
         doors
     }
@@ -81,12 +75,12 @@ impl Config {
     pub fn believed(&self) -> String {
         let in_force =
             self.in_force.get(keys::TRUSTED_PROXIES.name).map(|in_force| &in_force.value);
-        let gateways = match in_force {
+        match in_force {
             Some(Shown::Many(blocks)) if !blocks.is_empty() => blocks.join(", "),
-            _ => "any loopback, private or link-local address, for trustedProxies names no gateway"
+            _ => "any loopback, private or link-local address (trustedProxies is not set)"
                 .to_owned(),
-        };
-        format!("the word of a gateway about its client's address is believed from {gateways}")
+        }
+        
     }
 
     /// Checks the requirements of `profile: closed`, if selected.
@@ -97,12 +91,11 @@ impl Config {
         let mut missing = Vec::new();
         if self.listen.tls == Tls::Own && self.listen.certificate.is_none() {
             missing.push(
-                "TLS for clients: set wssConfig.certFile and wssConfig.keyFile, or say \
-                 clientTls: gateway if a gateway in front has it, or clientTls: none",
+                "TLS for clients: set wssConfig.certFile and wssConfig.keyFile, or clientTls: gateway if a reverse proxy terminates TLS, or clientTls: none",
             );
         }
         if !self.is_alone() && self.cluster.secret.is_none() {
-            missing.push("cluster.secret: other nodes reach this one, so set the same on all");
+            missing.push("cluster.secret: set the same value on all nodes");
         }
         if missing.is_empty() { Ok(()) } else { Err(ConfigError::Closed { missing }) }
     }

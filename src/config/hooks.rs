@@ -50,7 +50,7 @@ fn kinds(reader: &mut Reader<'_>) -> Kinds {
     let kind = |item: String| {
         let kind = item.parse::<u8>().ok();
         if kind.is_none() {
-            let why = "wanted channel types from 0 to 255, or *".to_owned();
+            let why = "expected channel types from 0 to 255, or *".to_owned();
             reader.fatal.get_or_insert(ConfigError::Guard { key: key.name, written: item, why });
         }
         kind

@@ -238,8 +238,7 @@ impl Route {
         };
         if ip.is_empty() && (route.tcp.starts_with(':') || route.ws.contains("://:")) {
             reader.warnings.push(ConfigWarning::Conflict(
-                "external.ip is not set and this machine has no IPv4 address to name: /route \
-                 sends clients nowhere"
+                "external.ip is not set and this machine has no IPv4 address to advertise: /route returns unusable addresses"
                     .to_owned(),
             ));
         }
@@ -263,8 +262,7 @@ fn written_ip(reader: &mut Reader<'_>, machine: &Machine) -> Option<String> {
         reader.derive(&keys::EXTERNAL_IP, ip.clone());
     } else {
         reader.warnings.push(ConfigWarning::Conflict(
-            "external.autoGetExternalIP: ./external_ip.txt is missing, and this server asks no \
-             service on the internet; write the address there or set external.ip"
+            "external.autoGetExternalIP: ./external_ip.txt is missing, and Jindou does not query public IP services; create the file or set external.ip"
                 .to_owned(),
         ));
     }

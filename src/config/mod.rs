@@ -73,7 +73,7 @@ pub enum ConfigError {
     },
     /// The path is a directory.
     #[error(
-        "configuration file {} is a directory: docker makes one where the file to be mounted does not exist",
+        "configuration file {} is a directory: Docker creates one when the file to mount does not exist",
         path.display()
     )]
     Directory {
@@ -96,7 +96,7 @@ pub enum ConfigError {
     },
     /// There is no home directory for the default `rootDir`.
     #[error(
-        "HOME is not set: set rootDir (WK_ROOTDIR) to the folder that shall hold this node's data"
+        "HOME is not set: set rootDir (WK_ROOTDIR) to the directory for this node's data"
     )]
     Home,
     /// An invalid listener address.
@@ -110,11 +110,11 @@ pub enum ConfigError {
     },
     /// `wssAddr` or `clientTls: own` without both files.
     #[error(
-        "wssAddr is set, or clientTls is own: wssConfig.certFile and wssConfig.keyFile must both be set, too"
+        "wssAddr and clientTls: own require both wssConfig.certFile and wssConfig.keyFile"
     )]
     HalfKeyPair,
     /// Requirements of `profile: closed` are not met.
-    #[error("profile: closed does not start without {}", .missing.join("; and not without "))]
+    #[error("profile: closed requires {}", .missing.join("; it also requires "))]
     Closed {
         /// Each requirement, with the settings that satisfy it.
         missing: Vec<&'static str>,
@@ -126,7 +126,7 @@ pub enum ConfigError {
         missing: &'static str,
     },
     /// A security setting has an invalid value.
-    #[error("{key} = {written:?} cannot be used ({why}), and the node does not start without it")]
+    #[error("invalid security setting {key} = {written:?} ({why})")]
     Guard {
         key: &'static str,
         /// The configured value, redacted if secret.
@@ -136,8 +136,7 @@ pub enum ConfigError {
     },
     /// An unknown name resembles a security setting.
     #[error(
-        "{written} is no setting, did you mean {meant}? That keeps somebody out, and the node does not start while it \
-         is misspelt"
+        "{written} is not a setting, did you mean {meant}? A misspelt security setting prevents startup"
     )]
     Misspelt {
         /// The unknown name and its source.
@@ -147,7 +146,7 @@ pub enum ConfigError {
     },
     /// An invalid node ID.
     #[error(
-        "cluster.nodeId = {written:?}: must be a number from 1 to 1023, different on every node"
+        "cluster.nodeId = {written:?}: must be a number from 1 to 1023, unique in the cluster"
     )]
     NodeId {
         /// The configured value.

@@ -189,7 +189,7 @@ fn origins(reader: &mut Reader<'_>) -> Vec<String> {
         if origin == "*" || place.is_some_and(|(_, host)| !host.is_empty() && !host.contains('/')) {
             origins.push(origin);
         } else {
-            let why = "wanted an origin such as https://app.example.com, or *".to_owned();
+            let why = "expected an origin such as https://app.example.com, or *".to_owned();
             reader.fatal.get_or_insert(ConfigError::Guard { key: key.name, written: item, why });
         }
     }
@@ -207,7 +207,7 @@ fn testers(reader: &mut Reader<'_>) -> Vec<String> {
         if place.is_some_and(|host| !host.is_empty() && !host.contains(['/', '@', '?', '#'])) {
             testers.push(tester);
         } else {
-            let why = "wanted an address such as http://10.0.0.9:9466".to_owned();
+            let why = "expected an address such as http://10.0.0.9:9466".to_owned();
             reader.fatal.get_or_insert(ConfigError::Guard { key: key.name, written: item, why });
         }
     }

@@ -30,7 +30,7 @@ pub(super) enum Shown {
 }
 
 /// The reason reported for a zero value.
-const ZERO: &str = "0 stands for unset";
+const ZERO: &str = "0 means unset";
 
 /// Reads typed values from a [`RawConfig`].
 #[derive(Debug)]
@@ -94,7 +94,7 @@ impl<'a> Reader<'a> {
             Err(fault) => {
                 let (name, host, why) = (key.name, fault.host, fault.why);
                 let warning =
-                    format!("{name}: no client reaches {host:?}: {why}; it counts as empty");
+                    format!("{name}: ignoring unusable address {host:?}: {why}");
                 self.warnings.push(ConfigWarning::Conflict(warning));
                 None
             }
@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
             Ok(mended) => Some(self.mended(key, mended)),
             Err(fault) => {
                 let (name, host, why) = (key.name, fault.host, fault.why);
-                let warning = format!("{name}: nobody can be reached at {host:?}: {why}");
+                let warning = format!("{name}: unusable address {host:?}: {why}");
                 self.warnings.push(ConfigWarning::Conflict(warning));
                 Some(text)
             }
@@ -137,7 +137,7 @@ impl<'a> Reader<'a> {
                 };
                 match words.contains(&word.as_str()) || word.is_empty() {
                     true => Ok((!word.is_empty()).then_some(word)),
-                    false => Err(format!("one of {}", words.join(", "))),
+                    false => Err(format!("expected one of {}", words.join(", "))),
                 }
             },
             str::to_owned,
@@ -159,7 +159,7 @@ impl<'a> Reader<'a> {
             Raw::List(_) | Raw::Nested => None,
         };
         if parsed.is_none() {
-            self.unusable(key, raw, origin, "true or false".to_owned(), "false".to_owned());
+            self.unusable(key, raw, origin, "expected true or false".to_owned(), "false".to_owned());
         }
         let value = parsed.unwrap_or(false);
         self.keep(key, value.to_string(), origin.clone());
@@ -193,7 +193,7 @@ impl<'a> Reader<'a> {
             key,
             |text, _| match parse(text) {
                 None if text.trim().is_empty() => Ok(None),
-                None => Err("a whole number".to_owned()),
+                None => Err("expected an integer".to_owned()),
                 Some(0) if parse(key.default) == Some(0) => Ok(None),
                 Some(0) => Err(ZERO.to_owned()),
                 Some(n) if fits(n) => Ok(u64::try_from(n).ok()),
@@ -223,11 +223,11 @@ impl<'a> Reader<'a> {
                 };
                 match value::duration(text) {
                     None if text.trim().is_empty() => Ok(None),
-                    None => Err("a duration such as 500ms, 60s, 2h, 30d".to_owned()),
+                    None => Err("expected a duration such as 500ms, 60s, 2h, 30d".to_owned()),
                     Some(Duration::ZERO) => Err(ZERO.to_owned()),
                     Some(d) if (min..=max).contains(&d) => Ok(Some(d)),
                     Some(_) if !text.contains(char::is_alphabetic) => Err(format!(
-                        "a number without a unit is nanoseconds; wanted {}",
+                        "a number without a unit is nanoseconds; expected {}",
                         bounds(key)
                     )),
                     Some(_) => Err(bounds(key)),
@@ -247,7 +247,7 @@ impl<'a> Reader<'a> {
                 Some(list) if list.is_empty() => (default, by),
                 Some(list) => (list, origin.clone()),
                 None => {
-                    self.unusable(key, raw, origin, "a list".to_owned(), text.to_owned());
+                    self.unusable(key, raw, origin, "expected a list".to_owned(), text.to_owned());
                     (default, by)
                 }
             },
@@ -317,8 +317,7 @@ impl<'a> Reader<'a> {
         }
         let whole: PathBuf = machine.directory.join(path).components().collect();
         self.warnings.push(ConfigWarning::Conflict(format!(
-            "{} = {} is {} here, for it counts from the working directory: write the whole path. In a container this is \
-             not the volume",
+            "{} = {} resolves to {} from the working directory; use an absolute path. In a container, this is outside the volume",
             key.name,
             path.display(),
             whole.display()
@@ -369,7 +368,7 @@ impl<'a> Reader<'a> {
         let parsed = match raw {
             Raw::Scalar { text, bare } => parse(text, *bare),
             Raw::List(_) | Raw::Nested if wants_scalar(key.kind) => {
-                Err("one value, not a list".to_owned())
+                Err("expected a single value, not a list".to_owned())
             }
             Raw::List(_) | Raw::Nested => Ok(None),
         };

@@ -10,7 +10,7 @@ use super::warning::Origin;
 
 /// Renders every parsed key with its effective value.
 pub(super) fn in_force(values: &BTreeMap<&'static str, InForce>) -> String {
-    let mut out = String::from("# Settings in force. A remark names where a value was written.\n");
+    let mut out = String::from("# Effective settings. Comments show the source of each non-default value.\n");
     let mut groups = Groups::default();
     for key in read() {
         let Some(in_force) = values.get(key.name) else {
@@ -40,13 +40,7 @@ pub(super) fn in_force(values: &BTreeMap<&'static str, InForce>) -> String {
 /// Renders the example file: every key commented out, with its default, range and description.
 pub fn example() -> String {
     let mut out = String::from(
-        "# Settings of jindou, all with their defaults. Take the # off a line to change it.\n\
-         #\n\
-         # Every key can be set by an environment variable instead, which wins over this file: WK_ and\n\
-         # the key in upper case with _ for each dot, cluster.nodeId = WK_CLUSTER_NODEID. Keys are read in\n\
-         # any case. For text, numbers and durations an empty value or 0 means: not set. Durations: 500ms,\n\
-         # 60s, 2h, 30d. Sizes: bytes, or 64KiB, 4MiB, 1GiB. Lists: YAML lists, or one text with blanks\n\
-         # between the items. `jindou config` prints what is in force and where it came from.\n",
+        "# Jindou settings and their defaults. Uncomment a line to change it.\n#\n# Environment variables override this file. Use WK_ and the upper-case key with _ for each dot:\n# cluster.nodeId = WK_CLUSTER_NODEID. Keys are case-insensitive. For strings, numbers and durations,\n# an empty value or 0 means unset. Durations: 500ms, 60s, 2h, 30d. Sizes: bytes, or 64KiB, 4MiB, 1GiB.\n# Lists: YAML lists or space-separated strings. `jindou config` prints the effective settings and\n# their sources.\n",
     );
     let mut groups = Groups::default();
     for key in read() {
@@ -54,7 +48,7 @@ pub fn example() -> String {
         let gap = if out.ends_with(":\n") { "" } else { "\n" };
         push(&mut out, format_args!("{gap}{indent}# {}\n", key.about));
         if key.effect == Effect::Later {
-            push(&mut out, format_args!("{indent}# (not served by this version)\n"));
+            push(&mut out, format_args!("{indent}# (not implemented in this version)\n"));
         }
         if let Some(bounds) = key.bounds() {
             push(&mut out, format_args!("{indent}# ({bounds})\n"));
@@ -73,7 +67,7 @@ pub fn example() -> String {
         push(&mut out, format_args!("{indent}#{}: {value}\n", leaf(key)));
     }
     out.push_str(
-        "\n# Also accepted, so that files of v2.2.5 need no change, and without effect:\n#",
+        "\n# Accepted for compatibility with v2.2.5, but ignored:\n#",
     );
     let mut width = 1;
     for name in keys::ALL

@@ -106,8 +106,8 @@ fn zero_means_unset_for_numbers_texts_and_durations_but_not_for_booleans() {
     assert_eq!(
         said(&c),
         [
-            "messageRetry.interval = \"0\" from wk.yaml cannot be used (0 stands for unset); \"60s\" is used instead",
-            "messageRetry.maxCount = \"0\" from wk.yaml cannot be used (0 stands for unset); \"5\" is used instead",
+            "messageRetry.interval = \"0\" from wk.yaml is invalid (0 means unset); using \"60s\"",
+            "messageRetry.maxCount = \"0\" from wk.yaml is invalid (0 means unset); using \"5\"",
         ]
     );
 }
@@ -185,7 +185,7 @@ fn node_numbers_roles_and_users_are_strict() {
     assert!(text.contains("item 1") && !text.contains("hunter2"), "{text}");
     for name in ["____manager", "____system"] {
         let text = refused("", &[("WK_AUTH_USERS", &format!("{name}:x:*"))]);
-        assert!(text.contains("managerUID's or the system's"), "{text}");
+        assert!(text.contains("the name is reserved"), "{text}");
     }
     let c = config("", &[("WK_AUTH_USERS", "admin:strong:* guest:guest:[*:r]")]);
     assert_eq!(c.manager_users.len(), 2);
@@ -299,7 +299,7 @@ fn a_listener_on_one_address_is_named_by_it() {
     );
     assert_eq!(c.route.manager, "10.1.2.3:5300");
     let c = config(file, &[("WK_EXTERNAL_IP", "9.9.9.9")]);
-    assert_eq!(c.route.ws, "ws://9.9.9.9:5200", "a gateway has that address");
+    assert_eq!(c.route.ws, "ws://9.9.9.9:5200", "external.ip overrides the listener address");
 }
 
 #[test]
@@ -318,8 +318,8 @@ fn a_relative_root_is_told() {
     let c = config("rootDir: ./wukongimdata", &[]);
     let told = said(&c);
     assert_eq!(told.len(), 1, "{told:?}");
-    assert!(told[0].starts_with("rootDir = ./wukongimdata is /srv/wukongimdata here"), "{told:?}");
-    assert!(said(&config("dataDir: data", &[]))[0].contains(" is /srv/data here"));
+    assert!(told[0].starts_with("rootDir = ./wukongimdata resolves to /srv/wukongimdata from"), "{told:?}");
+    assert!(said(&config("dataDir: data", &[]))[0].contains("resolves to /srv/data from"));
     assert_eq!(c.logging.dir, Path::new("./wukongimdata/logs"));
 }
 
@@ -351,16 +351,16 @@ fn g20_what_is_set_and_not_served_is_told_but_never_its_default() {
     assert_eq!(
         told,
         ["pprofOn from WK_PPROFON", "tag.expire from wk.yaml",]
-            .map(|what| format!("{what} is not served by this version: it has no effect"))
+            .map(|what| format!("{what} is not implemented in this version and has no effect"))
     );
     assert!(!format!("{told:?}").contains("hush"));
 }
 
 #[test]
 fn the_log_says_which_gateways_are_believed() {
-    assert!(config("", &[]).believed().contains("from any loopback, private or link-local"));
+    assert!(config("", &[]).believed().contains("any loopback, private or link-local"));
     let some = config("trustedProxies: [10.0.0.7, 10.1.0.0/16]", &[]);
-    assert!(some.believed().ends_with(" from 10.0.0.7, 10.1.0.0/16"), "{}", some.believed());
+    assert!(some.believed().ends_with("10.0.0.7, 10.1.0.0/16"), "{}", some.believed());
 }
 
 #[test]
@@ -369,11 +369,11 @@ fn open_doors_are_named() {
     assert!(doors.iter().any(|d| d.starts_with("managerToken is not set")));
     assert!(doors.iter().any(|d| d.starts_with("tokenAuthOn is false")));
     assert!(doors.iter().any(|d| d.starts_with("auth.users has guest with the password guest")));
-    assert!(!doors.iter().any(|d| d.starts_with("jwt.secret")), "a random one is drawn");
+    assert!(!doors.iter().any(|d| d.starts_with("jwt.secret")), "a random secret is generated");
     let known = config("jwt: {secret: secret_wukongim}\nmanager: {on: false}", &[]).open_doors();
     assert!(known.iter().any(|d| d.starts_with("jwt.secret is v2.2.5's published default")));
-    assert!(!known.iter().any(|d| d.starts_with("auth.users")), "nobody can reach it");
-    for words in ["corsOrigins is *", "/metrics of the", "demo.on is true", "clientTls is none"] {
+    assert!(!known.iter().any(|d| d.starts_with("auth.users")), "the manager is disabled");
+    for words in ["corsOrigins is *", "metrics.token", "demo.on is true", "clientTls is none"] {
         assert!(doors.iter().any(|d| d.starts_with(words)), "{words}: {doors:?}");
     }
     let all = "managerToken: t\ntokenAuthOn: true\nauth: {users: ['a:b:*']}\ndemo: {on: false}\nclientTls: gateway\n\
@@ -384,7 +384,7 @@ fn open_doors_are_named() {
     let all = format!("{all}\ncustomerService: {{visitorsOn: false}}");
     assert_eq!(config(&all, &[]).open_doors(), Vec::<String>::new());
     let stressed = config("stress: true\ntokenAuthOn: true", &[]);
-    assert!(stressed.admission.token_auth, "stress switches no check off");
+    assert!(stressed.admission.token_auth, "stress must not disable authentication");
 }
 
 #[test]
@@ -493,11 +493,11 @@ fn only_a_file_that_is_not_there_may_be_left_out() {
 fn a_longer_time_than_anybody_waits_is_told() {
     let c = config("cluster: {reqTimeout: 8s}", &[]);
     assert_eq!(c.cluster.request_timeout, Duration::from_secs(5));
-    let told = "cluster.reqTimeout = 8s counts as 5s: clients and back ends get an answer by then";
+    let told = "cluster.reqTimeout = 8s exceeds the maximum; using 5s";
     assert_eq!(said(&c), [told]);
     assert!(c.show().lines().any(|line| line.starts_with("  reqTimeout: 5s")));
     let c = config("cluster: {reqTimeout: 10s}", &[]);
-    assert_eq!(said(&c), Vec::<String>::new(), "samples have v2.2.5's default");
+    assert_eq!(said(&c), Vec::<String>::new(), "v2.2.5's default must not warn");
 }
 
 /// The settings reference lists every setting with its default.
@@ -537,7 +537,7 @@ fn the_manual_is_the_table_of_keys() {
 fn the_example_file_is_the_table_of_keys() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/wk.yaml");
     let file = std::fs::read_to_string(path).unwrap();
-    assert!(file == example(), "deploy/wk.yaml is stale: write it with `jindou config --example`");
+    assert!(file == example(), "deploy/wk.yaml is stale: regenerate it with `jindou config --example`");
 }
 
 #[test]
@@ -568,7 +568,7 @@ fn the_example_file_says_the_defaults() {
     let live =
         keys::ALL.iter().filter(|k| matches!(k.effect, keys::Effect::Live | keys::Effect::Later));
     let live = live.count();
-    assert_eq!(set.in_force.len(), live, "every key that is no dead letter is read");
+    assert_eq!(set.in_force.len(), live, "every key that is not ignored is parsed");
 }
 
 #[test]

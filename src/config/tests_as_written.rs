@@ -35,7 +35,7 @@ fn a_misspelt_name_that_would_leave_a_door_open_stops_the_start() {
         (
             "tokenAuthOm: true",
             None,
-            "`tokenAuthOm` in wk.yaml is no setting, did you mean tokenAuthOn?",
+            "`tokenAuthOm` in wk.yaml is not a setting, did you mean tokenAuthOn?",
         ),
         ("cluster: {managerToken: hush}", None, "did you mean managerToken?"),
         ("limits: {connectionPerIPsMax: 9}", None, "did you mean limits.connectionPerIpMax?"),
@@ -43,7 +43,7 @@ fn a_misspelt_name_that_would_leave_a_door_open_stops_the_start() {
         (
             "",
             Some(("WK_MANAGER_TOKEN", "hush")),
-            "the variable WK_MANAGER_TOKEN is no setting, did you mean WK_MANAGERTOKEN?",
+            "the variable WK_MANAGER_TOKEN is not a setting, did you mean WK_MANAGERTOKEN?",
         ),
         ("", Some(("wk_tokenauthon", "true")), "did you mean WK_TOKENAUTHON?"),
     ] {

@@ -46,7 +46,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
         let (pairs, _) = bytes.as_chunks::<2>();
         let text: Result<String, _> =
             char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
-        text.map_err(|_| "it is no whole UTF-16: save it as UTF-8".to_owned())
+        text.map_err(|_| "invalid UTF-16: save the file as UTF-8".to_owned())
     };
     match bytes {
         [0xff, 0xfe, rest @ ..] => return units(rest, u16::from_le_bytes),
@@ -76,7 +76,7 @@ pub(super) fn yaml(text: &str) -> Result<Vec<(String, Raw)>, String> {
     let documents = loader.into_documents();
     if documents.iter().skip(1).any(|document| !is_null(document)) {
         return Err(
-            "`---` begins a second document, which nobody reads: take that line out".to_owned()
+            "`---` starts a second document, which is not supported: remove that line".to_owned()
         );
     }
     let mut flat = Vec::new();
@@ -99,12 +99,12 @@ fn slip(text: &str, reason: String) -> String {
         let behind = name.and_then(|name| key.strip_prefix(name)).unwrap_or_default();
         let why = match behind.chars().next() {
             _ if key.starts_with('#') => return None,
-            _ if indent.contains('\t') => "it begins with a tab, write blanks",
+            _ if indent.contains('\t') => "indent with spaces, not tabs",
             _ if behind.len() == key.len() => return None,
-            Some('：') => "its colon is a full-width one, write a plain one",
+            Some('：') => "replace the full-width colon with an ASCII colon",
             Some('=') => "write `key: value`",
             Some(':') if behind.len() > 1 && !behind.starts_with(": ") => {
-                "a blank is missing behind the colon"
+                "missing space after the colon"
             }
             _ => return None,
         };
@@ -114,7 +114,7 @@ fn slip(text: &str, reason: String) -> String {
     match found {
         Some(reason) => reason,
         None if is_uneven.iter().any(|words| reason.contains(words)) => {
-            format!("{reason}; lines of one group begin in the same column")
+            format!("{reason}; keys of one section need the same indentation")
         }
         None => reason,
     }
@@ -295,17 +295,17 @@ mod tests {
     #[test]
     fn slips_are_named_with_their_line() {
         for (text, wanted) in [
-            ("# a:b\nmode:release\n", "; line 2: a blank is missing behind the colon"),
+            ("# a:b\nmode:release\n", "; line 2: missing space after the colon"),
             (
                 "mode: release\nexternal.ip:\u{a0}1\n",
-                "; line 2: a blank is missing behind the colon",
+                "; line 2: missing space after the colon",
             ),
-            ("cluster:\n\tnodeId: 7\n", "; line 2: it begins with a tab, write blanks"),
-            ("mode： release\n", "; line 1: its colon is a full-width one, write a plain one"),
+            ("cluster:\n\tnodeId: 7\n", "; line 2: indent with spaces, not tabs"),
+            ("mode： release\n", "; line 1: replace the full-width colon with an ASCII colon"),
             ("WK_MODE=release\n", "; line 1: write `key: value`"),
             // The result of removing `#` but not the following space.
-            ("mode: x\n auth:\n   users: [a]\n", "; lines of one group begin in the same column"),
-            ("demo:\n  on: true\n auth:\n", "; lines of one group begin in the same column"),
+            ("mode: x\n auth:\n   users: [a]\n", "; keys of one section need the same indentation"),
+            ("demo:\n  on: true\n auth:\n", "; keys of one section need the same indentation"),
             ("addr: tcp://a:1\nmanager:\n  on: true # a:b\nlist: ['x:y'\n", ""),
         ] {
             let reason = yaml(text).unwrap_err();

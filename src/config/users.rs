@@ -29,7 +29,7 @@ pub(super) fn read(
         let user = parse(item, &mut reader.warnings)
             .map_err(|why| ConfigError::Users { place: place + 1, why })?;
         if user.name == manager_uid || user.name == SYSTEM_UID {
-            let why = "the name is managerUID's or the system's".to_owned();
+            let why = "the name is reserved for managerUID or the system account".to_owned();
             return Err(ConfigError::Users { place: place + 1, why });
         }
         users.push(user);
@@ -48,7 +48,7 @@ fn masked(user: &ManagerUser) -> String {
 
 /// `USER:PASSWORD:*` or `USER:PASSWORD:[RES:ACT,…]`. Errors never repeat the item: it holds a password.
 fn parse(item: &str, warnings: &mut Vec<ConfigWarning>) -> Result<ManagerUser, String> {
-    const FORMS: &str = "wanted USER:PASSWORD:* or USER:PASSWORD:[RESOURCE:ACTIONS,…]";
+    const FORMS: &str = "expected USER:PASSWORD:* or USER:PASSWORD:[RESOURCE:ACTIONS,…]";
     let (head, rights) = match item.split_once('[') {
         None => (item, None),
         Some((head, tail)) => {
@@ -77,7 +77,7 @@ fn parse(item: &str, warnings: &mut Vec<ConfigWarning>) -> Result<ManagerUser, S
                     warnings.push(ConfigWarning::Skipped {
                         key: keys::AUTH_USERS.name,
                         item: format!("{name}: {right}"),
-                        why: "wanted RESOURCE:ACTIONS with the actions r, w, *".to_owned(),
+                        why: "expected RESOURCE:ACTIONS with the actions r, w, *".to_owned(),
                     });
                 }
                 parsed

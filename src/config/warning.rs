@@ -55,7 +55,7 @@ pub enum ConfigWarning {
         hint: String,
     },
     /// An invalid value that was replaced by a fallback.
-    #[error("{key} = {written:?} from {origin} cannot be used ({why}); {used:?} is used instead")]
+    #[error("{key} = {written:?} from {origin} is invalid ({why}); using {used:?}")]
     Unusable {
         key: &'static str,
         /// The configured value, redacted if secret.
@@ -78,7 +78,7 @@ pub enum ConfigWarning {
     },
     /// A variable named after a section hides that section of the file, as in v2.2.5.
     #[error(
-        "{variable} hides all of `{group}` in the file (only its single keys' own variables count); remove it"
+        "{variable} hides the whole `{group}` section of the file (only variables for its individual keys apply); unset it"
     )]
     Hidden {
         variable: String,
@@ -95,14 +95,14 @@ pub enum ConfigWarning {
         why: &'static str,
     },
     /// A key for a v2.2.5 feature that is not implemented.
-    #[error("{key} from {origin} is not served by this version: it has no effect")]
+    #[error("{key} from {origin} is not implemented in this version and has no effect")]
     NotServed {
         key: &'static str,
         /// Its source.
         origin: Origin,
     },
     /// The file is missing and `--ignoreMissingConfig` is set.
-    #[error("there is no {}: settings come from the environment", .0.display())]
+    #[error("{} not found; using settings from the environment", .0.display())]
     NoFile(PathBuf),
     /// Settings that contradict each other.
     #[error("{0}")]

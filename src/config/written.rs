@@ -182,9 +182,9 @@ impl Written {
         let Some(inner) = inner else {
             return text;
         };
-        let what = if key.secret { "belong to the value" } else { "are left out" };
+        let what = if key.secret { "are treated as part of it" } else { "are ignored" };
         self.warnings.push(ConfigWarning::Conflict(format!(
-            "{name}: the quotes around the value {what}; write it without them"
+            "{name}: the quotes around the value {what}; remove them"
         )));
         if key.secret { text } else { inner }
     }
@@ -217,9 +217,9 @@ impl Written {
 
 fn no_effect(key: String, origin: Origin, effect: Effect) -> ConfigWarning {
     let why = match effect {
-        Effect::Engine => "it tunes a part of v2.2.5 that this server does not have",
+        Effect::Engine => "it tunes a v2.2.5 component that Jindou does not have",
         Effect::Live | Effect::Later | Effect::Dead | Effect::Elsewhere => {
-            "v2.2.5 does not know it either"
+            "v2.2.5 does not support it either"
         }
     };
     ConfigWarning::NoEffect { key, origin, why }

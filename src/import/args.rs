@@ -5,11 +5,7 @@ use clap::Args;
 /// Import users, channels, messages and conversations from a running WuKongIM v2.2.5.
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "The source is only read, through its public and manager APIs; nothing of it changes.\n\
-    The target takes an import from its own machine, or with its manager token. Interrupted, the\n\
-    same command goes on where it was. Exit status 0: both sides hold the same.\n\n\
-    Example:\n  \
-    jindou import --from http://10.0.0.9:5001 --to http://127.0.0.1:5001"
+    after_help = "The source is read through its public and manager APIs and is not modified.\nThe target accepts an import from its own machine or with its manager token. Rerun the\ncommand to resume an interrupted import. Exit status 0: source and target match.\n\nExample:\n  jindou import --from http://10.0.0.9:5001 --to http://127.0.0.1:5001"
 )]
 pub struct ImportArgs {
     /// HTTP API URL of any source node

@@ -54,7 +54,7 @@ impl Run {
         progress.add(waiting.len() as u64);
         write_devices(target, &waiting)?;
         if hidden > 0 {
-            let what = format!("the source hides the tokens of {hidden} devices: not copied");
+            let what = format!("the source redacts the tokens of {hidden} devices: not copied");
             self.problems.push(what);
         }
         Ok(())
@@ -222,8 +222,7 @@ fn write_messages(
     let wanted = messages.last().map_or(0, |message| message.message_seq);
     if last.last_message_seq < wanted {
         return Err(Fault::Bad(format!(
-            "channel {id:?} of type {channel_type}: the target ends at {} where {wanted} was \
-             written",
+            "channel {id:?} of type {channel_type}: the target's last seq is {}, expected {wanted}",
             last.last_message_seq
         )));
     }

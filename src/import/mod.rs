@@ -31,21 +31,17 @@ const PROBLEMS_MAX: usize = 1000;
 
 /// Data that v2.2.5 does not expose.
 const UNREADABLE: &[&str] = &[
-    "flags of channels other than ban and disband (large, send_ban, allow_stranger): set them again \
-     with POST /channel/info",
-    "marks of deleted conversations (POST /conversations/delete): they come back until deleted again",
-    "conversations that wait in memory to be written, and their reading positions of the last minutes: \
-     stop writers and wait some minutes before the last run",
-    "positions in offline commands that were handed out and not acknowledged",
-    "events and deltas of streams: the messages are copied, what was appended to them is not",
+    "channel flags other than ban and disband (large, send_ban, allow_stranger): set them again with POST /channel/info",
+    "conversation deletions (POST /conversations/delete): these conversations reappear until deleted again",
+    "unflushed conversations and read positions from the last few minutes: stop writers and wait a few minutes before the final run",
+    "positions of offline command messages that were fetched but not acknowledged",
+    "stream events and deltas: the messages are copied without their appended content",
     "stream numbers of old clients (protocol 4 and before)",
-    "recipients of temporary channels (type 8), which live in memory",
-    "flags and lists of channels that have no row of their own and were never used, and lists of \
-     channels with a / in their id",
-    "tokens of devices where the source hides them; of others it is compared whether there is one, not \
-     its text, for this server hides them too",
-    "when channels, members, users and devices were made: they are as old as the import",
-    "bindings of users to plugins, and plugins",
+    "recipients of temporary channels (type 8), which are held only in memory",
+    "flags and lists of unused channels that have no channel row, and lists of channels with a / in their ID",
+    "device tokens that the source redacts; for other tokens only their presence is verified, because Jindou redacts them too",
+    "creation times of channels, members, users and devices: they are set to the time of the import",
+    "plugins and their user bindings",
 ];
 
 /// The state of a running import.
@@ -83,7 +79,7 @@ pub fn run(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let pages = match (&args.manager, &args.user) {
         (Some(url), Some(user)) => {
             let password = args.password.clone().or_else(|| variable("JINDOU_IMPORT_PASSWORD"));
-            let password = password.context("--manager wants a --password")?;
+            let password = password.context("--manager requires --password")?;
             let peer = Peer::new("the source's manager", url, None, patience);
             Some(peer.log_in(user, &password)?)
         }
@@ -99,14 +95,14 @@ pub fn run(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     run.progress.end();
 
     write!(out, "{table}")?;
-    writeln!(out, "\nnot copied, since v2.2.5 gives no way to read it:")?;
+    writeln!(out, "\nnot copied, because v2.2.5 does not expose it:")?;
     for what in UNREADABLE {
         writeln!(out, "- {what}")?;
     }
     if unreachable > 0 {
         writeln!(
             out,
-            "- histories of {unreachable} channels whose ids no reader leads to, and their conversations"
+            "- messages and conversations of {unreachable} channels whose IDs cannot be addressed through the API"
         )?;
     }
     if !run.problems.is_empty() {
@@ -118,13 +114,12 @@ pub fn run(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let differing = table.differing();
     if !differing.is_empty() {
         bail!(
-            "the sides differ in {}; while the source is written to they must: stop its writers and \
-             run again",
+            "source and target differ in {}; this is expected while the source receives writes: stop its writers and run again",
             differing.join(", ")
         );
     }
     if !run.problems.is_empty() {
-        bail!("{} problems, told above", run.problems.len());
+        bail!("{} problems, listed above", run.problems.len());
     }
     Ok(())
 }

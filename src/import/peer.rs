@@ -89,7 +89,7 @@ impl Peer {
                     }
                 },
                 Ok((status @ (401 | 403), _)) => {
-                    let why = format!("{status}, the token or log-in is missing or not enough");
+                    let why = format!("{status}, missing or insufficient credentials");
                     return Err(Fault::Away(self.told(method, path, &why)));
                 }
                 Ok((status, text)) => {
@@ -111,7 +111,7 @@ impl Peer {
     }
 
     fn told(&self, method: &str, path: &str, what: &str) -> String {
-        format!("{} ({}) to {method} {path}: {what}", self.name, self.url)
+        format!("{} ({}): {method} {path}: {what}", self.name, self.url)
     }
 }
 

@@ -181,7 +181,7 @@ impl Side {
                 None => return Ok(()),
                 Some(last) if last > 0 && (offset == 0 || last < offset) => offset = last,
                 Some(last) => {
-                    let told = format!("GET {target}: the pages do not go on after {last}");
+                    let told = format!("GET {target}: pagination does not advance after {last}");
                     return Err(Fault::Bad(told));
                 }
             }
@@ -327,8 +327,7 @@ impl Side {
             for message in &mut messages {
                 if message.message_seq != next {
                     return Err(Fault::Bad(format!(
-                        "channel {id:?} of type {channel_type}: message {next} is missing, the \
-                         history goes on with {}",
+                        "channel {id:?} of type {channel_type}: message {next} is missing, the next seq is {}",
                         message.message_seq
                     )));
                 }

@@ -177,12 +177,12 @@ mod tests {
     fn a_line_is_a_json_object_in_v2s_shape() {
         let lines = logged(true, Level::Info, || {
             tracing::warn!(uid = "u\"1", count = 3, level = true, "bad \u{4f60} {}", 7);
-            tracing::debug!("not wanted");
+            tracing::debug!("filtered out");
         });
         assert_eq!(lines.len(), 1);
         let line = &lines[0];
         assert_eq!(line["level"], "warn");
-        assert_eq!(line["msg"], "【jindou::log::json::tests】bad \u{4f60} 7");
+        assert_eq!(line["msg"], "【jindou::logging::json::tests】bad \u{4f60} 7");
         assert_eq!(
             (&line["uid"], &line["count"], &line["level_"]),
             (&Value::from("u\"1"), &Value::from(3), &Value::from(true))

@@ -84,10 +84,10 @@ pub fn start(logging: &Logging, stdout: bool) -> anyhow::Result<()> {
     layers.push(recent::Recent.with_filter(filter(Level::Warn)?).boxed());
     // Not `try_init`: that may claim the `log` facade, which the storage needs.
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layers))
-        .context("cannot start the log")?;
+        .context("failed to initialize logging")?;
     QUEUES.get_or_init(|| queues);
     if let Some(text) = no_files {
-        tracing::warn!("{text}; lines go to stdout only");
+        tracing::warn!(error = %text, "log files unavailable; logging to stdout only");
     }
     Ok(())
 }

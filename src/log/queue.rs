@@ -131,12 +131,8 @@ impl<S: Sink> Writer<S> {
         if dropped > self.told {
             let mut fault = FAULT.lock().unwrap_or_else(PoisonError::into_inner);
             let why = fault.as_deref().unwrap_or("writing is too slow");
-            let text = format!("【log】{} lines were dropped: {why}", dropped - self.told);
-            let line = format!(
-                "{{\"level\":\"warn\",\"time\":\"{}\",\"msg\":{}}}\n",
-                rfc3339(&zone::local(now())),
-                Value::from(text)
-            );
+            let count = dropped - self.told;
+            let line = format!("{{\"level\":\"warn\",\"time\":\"{}\",\"msg\":\"【log】log lines were dropped\",\"count\":{count},\"reason\":{}}}\n", rfc3339(&zone::local(now())), Value::from(why));
             if self.sink.write(Place::Warn, line.as_bytes()).is_ok() {
                 self.told = dropped;
                 *fault = None;

@@ -68,11 +68,11 @@ mod tests {
         let mut told = |time_ms, text: String| {
             note(&mut kinds, Warning { time_ms, level: "warn".to_owned(), text, count: 1 });
         };
-        told(1, "node 7 is away".to_owned());
+        told(1, "node 7 is down".to_owned());
         told(2, "the disk is full".to_owned());
-        told(3, "node 12 is away".to_owned());
+        told(3, "node 12 is down".to_owned());
         let seen: Vec<_> = kinds.iter().map(|f| (f.time_ms, &*f.text, f.count)).collect();
-        assert_eq!(seen, [(2, "the disk is full", 1), (3, "node 12 is away", 2)]);
+        assert_eq!(seen, [(2, "the disk is full", 1), (3, "node 12 is down", 2)]);
         for n in 0..u32::try_from(KINDS_MAX).unwrap_or(0) {
             let text = "x".repeat(usize::try_from(n).unwrap_or(0));
             note(&mut kinds, Warning { time_ms: 4, level: "error".to_owned(), text, count: 1 });

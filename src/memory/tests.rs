@@ -56,7 +56,7 @@ impl Block {
             (room, std::slice::from_raw_parts(self.at, size))
         };
         assert!(room >= Class::of(self.layout).map_or(self.layout.size(), Class::size));
-        assert!(bytes == vec![self.byte; size], "another one has written into it");
+        assert!(bytes == vec![self.byte; size], "block was overwritten");
     }
 }
 

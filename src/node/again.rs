@@ -41,9 +41,7 @@ impl Again {
     pub(super) fn ask(&self, slot_count: u16) {
         let Some(running) = self.running.get() else { return };
         if self.slot_count.set(slot_count).is_ok() {
-            tracing::info!(
-                "this node begins again with {slot_count} Raft groups, as the others have"
-            );
+            tracing::info!(raft_groups = slot_count, "restarting to match the cluster's Raft group count");
             self.guard.end(Cause::Told);
             running.stop.drain();
         }

@@ -69,9 +69,9 @@ pub(super) fn watch(files: Certificate, tls: ClientTls) -> io::Result<flume::Sen
             if is_told || now != seen {
                 seen = now;
                 match replace(&files, &tls) {
-                    Ok(()) => tracing::info!("wssConfig: the certificate was read again"),
+                    Ok(()) => tracing::info!("certificate reloaded"),
                     Err(error) => {
-                        tracing::error!("the certificate in use stays: {error:#}");
+                        tracing::error!(error = %format_args!("{error:#}"), "certificate reload failed; keeping previous certificate");
                     }
                 }
             }
@@ -116,7 +116,7 @@ mod tests {
         assert_ne!(before, stamps(&files));
         assert_eq!(stamps(&files), stamps(&files));
         let wanted =
-            format!("wssConfig.certFile {} holds no certificate in PEM form", cert.display());
+            format!("wssConfig.certFile {} contains no certificate in PEM format", cert.display());
         assert_eq!(error(&files), wanted);
     }
 }

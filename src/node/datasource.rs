@@ -41,9 +41,9 @@ enum FetchError {
     Call(#[from] ureq::Error),
     #[error("status {0}")]
     Status(u16),
-    #[error("the answer is no list of uids: {0}")]
+    #[error("the response is not a list of uids: {0}")]
     Body(#[from] serde_json::Error),
-    #[error("the answer has {0} uids, more than {COUNT_MAX}")]
+    #[error("the response has {0} uids, more than {COUNT_MAX}")]
     TooMany(usize),
 }
 
@@ -77,7 +77,7 @@ impl Datasource {
             thread::Builder::new()
                 .name("datasource".into())
                 .spawn(move || ask_until_answered((&url, tls), &asked, &health, tell))
-                .context("no thread for the datasource")?;
+                .context("failed to spawn datasource thread")?;
         }
         Ok(Self { answers: answers.into(), questions })
     }
@@ -114,7 +114,7 @@ fn ask_until_answered(
     loop {
         match ask(&agent, url) {
             Ok(uids) => {
-                tracing::info!("the datasource has named {} system account(s)", uids.len());
+                tracing::info!(count = uids.len(), "fetched system accounts from datasource");
                 return tell(Some(uids));
             }
             Err(error) => {
@@ -122,7 +122,7 @@ fn ask_until_answered(
                 let error = error.to_string();
                 // Log a repeated error only once.
                 if error != last {
-                    tracing::warn!("the datasource is asked again for system accounts: {error}");
+                    tracing::warn!(%error, "datasource request failed; retrying");
                     last = error;
                 }
                 tell(None);

@@ -63,7 +63,7 @@ impl Executor for NodeExecutor {
                 self.health.disk_space.on_cluster_key(&key, &value);
                 self.mailboxes.wake_all();
             }
-            Effect::Warn(text) => tracing::warn!("{text}"),
+            Effect::Warn(text) => tracing::warn!(detail = %text, "shard warning"),
             Effect::Dispatch(dispatch) => self.webhooks.dispatch(dispatch),
             Effect::FetchSystems => self.datasource.ask(),
             Effect::CheckToken(check) => {
@@ -96,9 +96,9 @@ impl NodeExecutor {
         }
         // Without a link the envelope is dropped; the shard is notified of every link failure.
         if let Err(error) = encoded {
-            tracing::error!("an envelope for node {} is dropped: {error}", to.0);
+            tracing::error!(node = to.0, %error, "failed to encode envelope; dropping it");
         } else if let Err(error @ LinkError::TooLarge { .. }) = sent {
-            tracing::error!("an envelope for node {} is dropped: {error}", to.0);
+            tracing::error!(node = to.0, %error, "envelope too large; dropping it");
         }
     }
 
@@ -183,7 +183,7 @@ pub(super) fn drain_completions(
 fn rows_of(result: Result<Outcome, StorageError>) -> Rows {
     match result {
         Ok(Outcome::Rows(rows)) => rows,
-        Ok(_) => Rows::Failed("the state lane answered another question".to_owned()),
+        Ok(_) => Rows::Failed("unexpected response from state storage".to_owned()),
         Err(error) => Rows::Failed(error.to_string()),
     }
 }

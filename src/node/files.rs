@@ -71,14 +71,9 @@ impl Files {
         let Descriptors { limit, kept } = self.clients();
         let left = limit - kept;
         if limit < LIMIT_MIN {
-            tracing::warn!(
-                "this process may open only {limit} files: fewer than {left} connections are possible; \
-                 allow {LIMIT_MIN} or more (ulimit -n, LimitNOFILE=, ulimits of a container)"
-            );
+            tracing::warn!(limit, connections_max = left, recommended_min = LIMIT_MIN, "open file limit is very low; raise it (ulimit -n, LimitNOFILE=, container ulimits)");
         } else if usize::try_from(left).is_ok_and(|left| left < connection_max) {
-            tracing::info!(
-                "this process may open {limit} files: fewer than {left} connections are possible"
-            );
+            tracing::info!(limit, connections_max = left, "open file limit restricts client connections");
         }
     }
 }

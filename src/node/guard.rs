@@ -58,10 +58,7 @@ impl Guard {
         let (sender, causes) = mpsc::channel();
         thread::Builder::new().name("guard".into()).spawn(move || {
             if let Some(time) = watch(&causes, stop_max.saturating_add(CLOSE_MAX), FAULT_MAX) {
-                tracing::error!(
-                    "not stopped within {} ms: the process ends now; what was acknowledged is on disk",
-                    time.as_millis()
-                );
+                tracing::error!(timeout_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX), "shutdown timed out; exiting now, acknowledged writes are on disk");
                 crate::log::flush();
                 process::exit(1);
             }

@@ -250,7 +250,7 @@ impl NodeHealth {
     pub(super) fn set_waiting(&self, text: Option<String>) {
         let mut waiting = self.waiting.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(text) = text.as_ref().filter(|text| waiting.as_ref() != Some(text)) {
-            tracing::warn!("{text}");
+            tracing::warn!(reason = %text, "node not ready");
             systemd::tell("", text);
         }
         *waiting = text;
@@ -262,12 +262,12 @@ impl NodeHealth {
         match (text, missing.as_mut()) {
             (None, None) => {}
             (None, Some(_)) => {
-                tracing::info!("writes are taken again");
+                tracing::info!("quorum restored; accepting writes");
                 *missing = None;
             }
             (Some(text), Some((known, _))) if *known == text => {}
             (Some(text), known) => {
-                tracing::warn!("{text}");
+                tracing::warn!(reason = %text, "quorum unavailable");
                 let since_ms = known.map_or_else(|| self.now_ms(), |(_, since_ms)| *since_ms);
                 *missing = Some((text, since_ms));
             }
@@ -407,7 +407,7 @@ mod tests {
         assert!(!health.is_ready());
         assert_eq!(health.report().fault, Some(Fault::Draining));
         health.set_fault("disk".into());
-        health.set_fault("what follows".into());
+        health.set_fault("secondary error".into());
         assert_eq!(health.report().fault, Some(Fault::Storage));
         assert_eq!(health.fault(), Some("disk"));
     }
@@ -460,7 +460,7 @@ mod tests {
         health.set_leader(CLUSTER_SLOT, None, true);
         health.set_missing(Some("until node 2 is back".into()));
         health.note_stranger(NodeId(2), "another cluster".into());
-        assert_eq!(health.report().fault, None, "an election is no loss");
+        assert_eq!(health.report().fault, None, "still within the grace period");
         health.origin -= std::time::Duration::from_millis(GRACE_MS + 10);
         let report = health.report();
         assert_eq!(report.fault, Some(Fault::NotReady));

@@ -213,11 +213,11 @@ impl Node for ShardNode {
     }
 
     fn warn(&self, text: &str) {
-        tracing::warn!("{text}");
+        tracing::warn!(detail = text, "api warning");
     }
 
     fn note(&self, text: &str) {
-        tracing::info!("{text}");
+        tracing::info!(detail = text, "api event");
     }
 
     fn plugins(&self, ask: PluginAsk) -> LocalBoxFuture<Result<PluginReply, String>> {

@@ -110,7 +110,7 @@ impl LargeCalls {
             serve(&Api::new(node, settings), given);
         });
         if let Err(error) = thread {
-            tracing::warn!("no thread for large calls, the shard answers them: {error}");
+            tracing::warn!(%error, "failed to spawn large request worker; handling requests on the shard");
             return None;
         }
         let timer = orders.downgrade();
@@ -198,7 +198,7 @@ impl Beside {
         &self,
         errand: impl AsyncFnOnce(&dyn Node) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
-        self.at_shard(errand).await.unwrap_or_else(|| Err("the node stops".to_owned()))
+        self.at_shard(errand).await.unwrap_or_else(|| Err("the node is stopping".to_owned()))
     }
 }
 
@@ -323,11 +323,11 @@ impl Node for LargeNode {
     }
 
     fn warn(&self, text: &str) {
-        tracing::warn!("{text}");
+        tracing::warn!(detail = text, "api warning");
     }
 
     fn note(&self, text: &str) {
-        tracing::info!("{text}");
+        tracing::info!(detail = text, "api event");
     }
 
     fn plugins(&self, ask: PluginAsk) -> BorrowedFuture<'_, Result<PluginReply, String>> {

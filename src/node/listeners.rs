@@ -76,7 +76,7 @@ impl Listeners {
 /// Binds every address that a setting resolves to, skipping those unavailable on this machine, such
 /// as IPv6.
 fn bind_all(key: &str, address: &ListenAddr, shard_count: u16) -> anyhow::Result<Vec<Sockets>> {
-    let resolved = address.resolve().with_context(|| format!("{key}: {address} is no address"))?;
+    let resolved = address.resolve().with_context(|| format!("{key}: cannot resolve {address}"))?;
     let (mut bound, mut missing) = (Vec::new(), None);
     let mut port = address.port;
     for mut at in resolved {
@@ -84,7 +84,7 @@ fn bind_all(key: &str, address: &ListenAddr, shard_count: u16) -> anyhow::Result
         match bind(at, shard_count) {
             Ok(sockets) => {
                 port = sockets.first().map_or(Ok(at), TcpListener::local_addr)?.port();
-                tracing::info!("{key}: listening on {}", SocketAddr::new(at.ip(), port));
+                tracing::info!(setting = key, address = %SocketAddr::new(at.ip(), port), "listening");
                 bound.push(sockets);
                 if address.is_everywhere() {
                     break;

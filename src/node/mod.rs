@@ -75,7 +75,7 @@ pub fn run(
 ) -> anyhow::Result<Ended> {
     anyhow::ensure!(
         config.cluster.role == Role::Replica,
-        "cluster.role must be replica: nodes that hold connections only are not served yet"
+        "cluster.role must be replica: proxy nodes are not supported yet"
     );
     let started_ms = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -84,7 +84,7 @@ pub fn run(
     let driver = choose_driver(config, shard_count)?;
     jindou_net::take_short_turns();
     let file_max =
-        jindou_net::raise_open_files().context("the limit of open files cannot be raised")?;
+        jindou_net::raise_open_files().context("failed to raise the open file limit")?;
     let tls = config.listen.certificate.as_ref().map(certificate::read).transpose()?;
     let trusted = trust::tls(config.outside.ca_file.as_deref())?;
     // Bind first, so that a port conflict fails before storage is opened.
@@ -184,13 +184,8 @@ pub fn run(
         // Storage failed before it could stop the shards.
         stop.drain();
     }
-    tracing::info!(
-        target: FOCUS,
-        "node {} runs on {shard_count} shard(s), data in {}",
-        config.cluster.node_id,
-        config.data_dir.display()
-    );
-    systemd::tell("READY=1", "the node runs");
+    tracing::info!(target: FOCUS, node = config.cluster.node_id, shards = shard_count, data_dir = %config.data_dir.display(), "node started");
+    systemd::tell("READY=1", "node started");
     let heeded = (health.clone(), guard.clone(), again.clone(), cluster.mailboxes, stop);
     heed(signals, config, tls, heeded)?;
     let ended = shards.wait();
@@ -219,14 +214,10 @@ fn choose_driver(config: &Config, shard_count: u16) -> anyhow::Result<Probe> {
     let driver = probe(settings::driver(config), shard_count)?;
     match &driver.reason {
         Some(reason) => {
-            tracing::warn!("sockets by {}: io_uring is not used: {reason}", driver.kind)
+            tracing::warn!(driver = %driver.kind, %reason, "io_uring unavailable; using fallback I/O driver")
         }
-        None if driver.ring.is_small() => tracing::warn!(
-            "sockets by {}, with small rings: there is no memory for larger ones; before Linux 5.12 the \
-             limit of locked memory bounds them (ulimit -l, LimitMEMLOCK=)",
-            driver.kind
-        ),
-        None => tracing::info!("sockets by {}", driver.kind),
+        None if driver.ring.is_small() => tracing::warn!(driver = %driver.kind, "using small io_uring rings; before Linux 5.12, raise the locked memory limit (ulimit -l, LimitMEMLOCK=)"),
+        None => tracing::info!(driver = %driver.kind, "selected I/O driver"),
     }
     Ok(driver)
 }
@@ -262,8 +253,8 @@ fn tell_serving(
     let (sender, opened) = flume::unbounded();
     thread::Builder::new().name("serving".into()).spawn(move || {
         if (0..=shard_count).all(|_| opened.recv().is_ok()) {
-            tracing::info!(target: FOCUS, "clients are accepted");
-            systemd::tell("", "clients are accepted");
+            tracing::info!(target: FOCUS, "accepting clients");
+            systemd::tell("", "accepting clients");
             serving();
         }
     })?;
@@ -272,14 +263,14 @@ fn tell_serving(
 
 /// Handles to the running shards, for components that start before them.
 pub(crate) struct Running {
-    wakers: Vec<ShardWaker>,
+    pub(crate) wakers: Vec<ShardWaker>,
     stop: Stop,
     /// By shard.
     counters: Vec<Arc<Counters>>,
 }
 
 impl Running {
-    fn wake(&self) {
+    pub(crate) fn wake(&self) {
         for waker in &self.wakers {
             waker.wake();
         }
@@ -300,7 +291,7 @@ fn open_storage(
     let on_fatal = {
         let (health, guard, running) = (health.clone(), guard.clone(), running.clone());
         move |error: &StorageError| {
-            tracing::error!("the storage failed, the node stops: {error}");
+            tracing::error!(%error, "storage failed; stopping node");
             health.set_fault(format!("the storage failed: {error}"));
             guard.end(Cause::Storage);
             if let Some(running) = running.get() {

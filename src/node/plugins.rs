@@ -120,7 +120,7 @@ impl Host {
         };
         let plugins = start().map_err(|error| {
             let text = format!("{error:#}");
-            tracing::error!("there are no plugins: {text}");
+            tracing::error!(error = %text, "plugin host failed to start; plugins are disabled");
             text
         });
         let uploads = Arc::new(Uploads::new(config.root_dir.join("plugins")));
@@ -148,7 +148,7 @@ impl Host {
             let _ = answer.send(reply(&plugins, ask));
         });
         answering.map_err(|error| error.to_string())?;
-        answered.into_recv_async().await.unwrap_or_else(|_| Err("there is no answer".to_owned()))
+        answered.into_recv_async().await.unwrap_or_else(|_| Err("the plugin worker exited unexpectedly".to_owned()))
     }
 
     /// Forwards an HTTP request to a plugin.
@@ -186,7 +186,7 @@ fn read_response(said: Result<Bytes, AskError>) -> PluginAnswer {
             PluginFault::Failed(error.to_string())
         }
     })?;
-    let malformed = || PluginFault::Failed("the plugin's answer cannot be read".to_owned());
+    let malformed = || PluginFault::Failed("invalid response from plugin".to_owned());
     let HttpResponse { status, headers, body } =
         HttpResponse::decode(body).map_err(|_| malformed())?;
     let status = match status {

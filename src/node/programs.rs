@@ -41,7 +41,7 @@ impl Programs {
         thread::Builder::new()
             .name("programs".into())
             .spawn(look)
-            .context("no thread to look for programs of this machine")?;
+            .context("failed to spawn local authentication thread")?;
         Ok(Self(questions))
     }
 
@@ -145,7 +145,7 @@ mod tests {
         };
         if cfg!(target_endian = "little") {
             assert_eq!(users(0x1F90), [33, 0]);
-            assert_eq!(users(0x1F91), [u32::MAX], "closed: nobody knows whose it was");
+            assert_eq!(users(0x1F91), [u32::MAX], "a closed socket has no known owner");
         }
         assert!(users(1).is_empty());
     }

@@ -46,17 +46,17 @@ impl Prometheus {
                     let _ = answer.send(ask(&agent, &url, &query));
                 }
             })
-            .context("no thread for Prometheus")?;
+            .context("failed to spawn Prometheus query thread")?;
         Ok(Self(Some(questions)))
     }
 
     pub(super) async fn ask(self, query: PastQuery) -> PastResult {
-        let Some(questions) = self.0 else { return Err("none is set".to_owned()) };
+        let Some(questions) = self.0 else { return Err("not configured".to_owned()) };
         let (answer, answered) = flume::bounded(1);
         if questions.try_send(Question { query, answer }).is_err() {
-            return Err("others are asking it, try again".to_owned());
+            return Err("too many concurrent queries, try again".to_owned());
         }
-        answered.into_recv_async().await.unwrap_or_else(|_| Err("nobody asks it now".to_owned()))
+        answered.into_recv_async().await.unwrap_or_else(|_| Err("the query thread has stopped".to_owned()))
     }
 }
 
@@ -64,10 +64,10 @@ fn ask(agent: &Agent, url: &str, query: &PastQuery) -> PastResult {
     let mut response = agent
         .post(url)
         .send_form(query.form())
-        .map_err(|error| format!("it does not answer: {}", trust::told(&error)))?;
+        .map_err(|error| format!("request failed: {}", trust::told(&error)))?;
     let status = response.status();
     let body = response.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_vec();
-    let body = body.map_err(|error| format!("its answer can't be read: {error}"))?;
+    let body = body.map_err(|error| format!("failed to read response: {error}"))?;
     // Prometheus explains its errors in the body, but a proxy may not, so include the status.
     query.read(&body).map_err(|error| {
         if status.is_success() { error } else { format!("status {}: {error}", status.as_u16()) }

@@ -397,7 +397,7 @@ batch: {sizeMax: 32KiB}
     fn a_new_cluster_has_as_many_groups_as_its_shards_can_use_and_an_old_one_those_that_it_has() {
         let of = |text: &str, stored| slots(&config(text, &[]), stored).count;
         assert_eq!(of("shards: 2", None), 16);
-        assert_eq!(of("shards: 8", None), 32, "24 do not divide 64");
+        assert_eq!(of("shards: 8", None), 32, "24 does not divide 64");
         assert_eq!(of("shards: 64", None), 64);
         assert_eq!(of("{shards: 2, cluster: {slotCount: 100}}", None), 20);
         assert_eq!(of("{shards: 2, cluster: {slotCount: 4}}", None), 4);

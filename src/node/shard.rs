@@ -124,7 +124,7 @@ pub(super) async fn run(context: ShardContext, parts: Parts) {
     let (stop, health, guard) = (context.stop.clone(), parts.health.clone(), parts.guard.clone());
     let shard = context.shard.0;
     let fail = move |error: &anyhow::Error| {
-        tracing::error!("shard {shard} stops the node: {error:#}");
+        tracing::error!(shard, error = %format_args!("{error:#}"), "shard failed; stopping node");
         health.set_fault(format!("shard {shard} failed: {error:#}"));
         guard.end(Cause::Fault);
         stop.drain();
@@ -140,7 +140,7 @@ async fn run_to_end(
     fail: &(impl Fn(&anyhow::Error) + Clone + 'static),
 ) -> anyhow::Result<()> {
     let (handle, id) = (context.handle.clone(), context.shard);
-    let seed = process::seed().context("the system gives no random bytes")?;
+    let seed = process::seed().context("failed to read random bytes")?;
     let rules = Rules(Shard::new(id, parts.settings.clone(), seed));
     let waker = handle.waker();
     let (completions, completed) = completions(id, Arc::new(move || waker.wake()));
@@ -236,7 +236,7 @@ async fn close(groups: &Groups, answers: impl Fn() -> bool) {
     };
     let closing = Runtime::timeout(CLOSE_MAX, groups.shutdown());
     if let Either::Left((Err(_), _)) = select(Box::pin(closing), Box::pin(answering)).await {
-        tracing::warn!("groups did not stop within {} ms", CLOSE_MAX.as_millis());
+        tracing::warn!(timeout = ?CLOSE_MAX, "timed out stopping Raft groups");
     }
 }
 
@@ -275,7 +275,7 @@ fn keep_time(
                 memory::give_back();
             }
             if groups.failed() > 0 {
-                return fail(&anyhow::anyhow!("a group has stopped"));
+                return fail(&anyhow::anyhow!("a Raft group stopped unexpectedly"));
             }
             host.withdraw_if_stalled();
             let next_ms = groups.tick(now_ms);
@@ -325,7 +325,7 @@ fn serve(
     (control, host): (&Control, &Rc<NodeHost>),
     fail: &(impl Fn(&anyhow::Error) + Clone + 'static),
 ) -> anyhow::Result<()> {
-    let own = |door| Listeners::of_shard(door, id).context("no socket");
+    let own = |door| Listeners::of_shard(door, id).context("failed to clone listening socket");
     let facts = Facts {
         slots: parts.cluster.slots(),
         shard_count: parts.settings.shard_count,
@@ -393,7 +393,7 @@ fn serve(
                 (None, ..) => handle.listen(socket, port, admission.clone()),
             };
             if let Err(error) = waiting.drain(..).try_for_each(open) {
-                fail(&anyhow::Error::new(error).context("clients can't be accepted"));
+                fail(&anyhow::Error::new(error).context("failed to open client listeners"));
             }
             // The receiver is gone if the node is stopping.
             let _ = serving.send(());

@@ -49,7 +49,7 @@ impl Signals {
         // Without a terminal, SIGHUP means reload: `systemctl reload`, logrotate.
         let has_terminal = has_terminal(&read("/proc/self/stat"));
         let mut signals = iterator::Signals::new([SIGTERM, SIGINT, SIGHUP])
-            .context("signals cannot be caught")?;
+            .context("failed to install signal handlers")?;
         let heed = Arc::new(OnceLock::<Heed>::new());
         let hung_up = Arc::new(AtomicBool::new(false));
         let (heeded, early) = (heed.clone(), hung_up.clone());
@@ -70,16 +70,16 @@ impl Signals {
                         continue;
                     }
                     if !has_terminal {
-                        tracing::info!(target: FOCUS, "signal {signal}: there is nothing to read again");
+                        tracing::info!(target: FOCUS, signal, "received signal; nothing to reload");
                         continue;
                     }
                 }
                 let Some(heed) = heed else {
-                    tracing::info!(target: FOCUS, "signal {signal}: stopped before it served");
+                    tracing::info!(target: FOCUS, signal, "received signal during startup; exiting");
                     log::flush();
                     process::exit(0);
                 };
-                tracing::info!(target: FOCUS, "signal {signal}: draining");
+                tracing::info!(target: FOCUS, signal, "received signal; draining");
                 (heed.drain)();
             }
         })?;

@@ -48,7 +48,7 @@ impl Testers {
                 }
             };
             let named = thread::Builder::new().name("testers".into());
-            named.spawn(answer_all).context("no thread for testers")?;
+            named.spawn(answer_all).context("failed to spawn load tester thread")?;
         }
         Ok(Self(Some(questions)))
     }
@@ -57,9 +57,9 @@ impl Testers {
         let Some(questions) = self.0 else { return Err("no tester is allowed".to_owned()) };
         let (answer, answered) = flume::bounded(1);
         if questions.try_send(Question { url, body, answer }).is_err() {
-            return Err("others are asking testers, try again".to_owned());
+            return Err("too many concurrent tester requests, try again".to_owned());
         }
-        answered.into_recv_async().await.unwrap_or_else(|_| Err("nobody asks it now".to_owned()))
+        answered.into_recv_async().await.unwrap_or_else(|_| Err("the tester client has stopped".to_owned()))
     }
 }
 
@@ -69,14 +69,14 @@ fn ask(agent: &Agent, url: &str, body: Option<String>) -> Result<String, String>
         None => agent.get(url).call(),
     };
     let mut answer =
-        answer.map_err(|error| format!("the tester does not answer: {}", trust::told(&error)))?;
+        answer.map_err(|error| format!("tester request failed: {}", trust::told(&error)))?;
     let status = answer.status().as_u16();
     let text = answer.body_mut().with_config().limit(RESPONSE_SIZE_MAX).read_to_string();
-    let text = text.map_err(|error| format!("the tester's answer can't be read: {error}"))?;
+    let text = text.map_err(|error| format!("failed to read tester response: {error}"))?;
     if status == 200 {
         return Ok(text);
     }
     let told: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
     let why = told.get("msg").and_then(serde_json::Value::as_str);
-    Err(why.map_or_else(|| format!("the tester answers with status {status}"), str::to_owned))
+    Err(why.map_or_else(|| format!("the tester returned status {status}"), str::to_owned))
 }

@@ -49,10 +49,10 @@ pub(super) fn open(path: &Path) -> io::Result<UnixListener> {
         Ok(folder)
     });
     if let Err(error) = &turn {
-        tracing::debug!("the folder of {} cannot be locked: {error}", path.display());
+        tracing::debug!(path = %path.display(), %error, "failed to lock plugin socket directory");
     }
     if UnixStream::connect(path).is_ok() {
-        return Err(io::Error::new(io::ErrorKind::AddrInUse, "another server has it"));
+        return Err(io::Error::new(io::ErrorKind::AddrInUse, "in use by another server"));
     }
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -70,7 +70,7 @@ pub(super) fn accept(listener: &UnixListener, plugins: &Plugins) {
         let socket = match socket {
             Ok(socket) => socket,
             Err(error) => {
-                tracing::warn!("the socket of plugins: {error}");
+                tracing::warn!(%error, "failed to accept plugin connection");
                 thread::sleep(Duration::from_millis(100));
                 continue;
             }
@@ -84,13 +84,13 @@ pub(super) fn accept(listener: &UnixListener, plugins: &Plugins) {
         let (plugins, counted) = (plugins.clone(), count.clone());
         let served = thread::Builder::new().name("plugin-link".into()).spawn(move || {
             if let Err(error) = serve(socket, &plugins) {
-                tracing::warn!("a plugin's connection is closed: {error}");
+                tracing::warn!(%error, "plugin connection failed");
             }
             counted.fetch_sub(1, Ordering::Relaxed);
         });
         if let Err(error) = served {
             count.fetch_sub(1, Ordering::Relaxed);
-            tracing::warn!("no thread for a plugin: {error}");
+            tracing::warn!(%error, "failed to spawn plugin connection thread");
         }
     }
 }
@@ -134,10 +134,7 @@ fn converse(
         let patience = no.is_none().then(|| end.saturating_duration_since(Instant::now()));
         let Some(frame) = frames.next(patience)? else {
             // The plugin may reconnect and register then.
-            tracing::warn!(
-                "a plugin's connection is closed, of process {}: it has not asked /plugin/start",
-                link.beginning.pid
-            );
+            tracing::warn!(pid = link.beginning.pid, "plugin did not send /plugin/start in time; closing connection");
             return Ok(());
         };
         match frame {
@@ -164,7 +161,7 @@ fn converse(
             }
             Frame::Request { id, path, body } => {
                 let Some(no) = no.clone() else {
-                    link.refuse(id, "say /plugin/start first");
+                    link.refuse(id, "send /plugin/start first");
                     continue;
                 };
                 let figures = plugins.figures();
@@ -177,7 +174,7 @@ fn converse(
                     plugins.0.server.serve(Call { caller, path, body, answer });
                 } else {
                     figures.calls_refused.fetch_add(1, Ordering::Relaxed);
-                    link.refuse(id, "too many calls are under way");
+                    link.refuse(id, "too many requests in flight");
                 }
             }
             // One-way frames from a plugin are ignored.
@@ -207,7 +204,7 @@ mod tests {
             });
             let refusals = opened.iter().filter_map(|opened| opened.as_ref().err());
             let refusals: Vec<String> = refusals.map(ToString::to_string).collect();
-            assert_eq!(refusals, ["another server has it"; 3], "round {round}");
+            assert_eq!(refusals, ["in use by another server"; 3], "round {round}");
         }
     }
 }

@@ -147,7 +147,7 @@ pub(super) fn watch(plugins: &Plugins) {
             }
             Err(error) if error.to_string() != told => {
                 told = error.to_string();
-                tracing::error!("the folder of plugins cannot be read: {told}");
+                tracing::error!(%error, "failed to read plugin directory");
             }
             Err(_) => {}
         }
@@ -189,10 +189,10 @@ fn adjust(
         let name = move || named.0.name_of(&named.1);
         match Program::start(place, ask_to_stop, name) {
             Ok(program) => {
-                tracing::info!(plugin = file, "it is started");
+                tracing::info!(plugin = file, "plugin started");
                 programs.insert(file.clone(), (*stamp, program));
             }
-            Err(error) => tracing::error!(plugin = file, "no thread for it: {error}"),
+            Err(error) => tracing::error!(plugin = file, %error, "failed to spawn plugin supervisor thread"),
         }
     }
     drop(programs);
@@ -219,12 +219,12 @@ fn open(plugins: &Plugins, path: &Path) -> Option<PathBuf> {
     });
     match opened {
         Ok(_) => {
-            tracing::info!("plugins are let in at {}", path.display());
+            tracing::info!(path = %path.display(), "listening for plugins");
             // Plugins run in another working directory.
             Some(fs::canonicalize(path).unwrap_or_else(|_| path.to_owned()))
         }
         Err(error) => {
-            tracing::warn!("plugins are not let in at {}: {error}", path.display());
+            tracing::warn!(path = %path.display(), %error, "failed to open plugin socket");
             None
         }
     }
@@ -237,9 +237,7 @@ pub(super) fn install(settings: &Settings) {
         let url = url.replace("${os}", os).replace("${arch}", arch);
         let path = url.split(['?', '#']).next().unwrap_or_default();
         let Some(file) = path.rsplit('/').next().filter(|file| is_plugin(file)) else {
-            tracing::warn!(
-                "plugin.install: an address whose file does not end in .wkp is left out"
-            );
+            tracing::warn!("skipping plugin.install URL whose file name does not end in .wkp");
             continue;
         };
         if settings.folder.join(file).exists() {
@@ -248,13 +246,13 @@ pub(super) fn install(settings: &Settings) {
         for n in 1..=FETCH_TRIES {
             match fetch(&url, &settings.folder, file) {
                 Ok(()) => {
-                    tracing::info!(plugin = file, "it is installed");
+                    tracing::info!(plugin = file, "plugin installed");
                     break;
                 }
                 Err(error) => {
                     // The temporary file may not exist.
                     let _ = fs::remove_file(draft_of(&settings.folder, file));
-                    tracing::warn!(plugin = file, "it cannot be installed, try {n}: {error:#}");
+                    tracing::warn!(plugin = file, attempt = n, error = %format_args!("{error:#}"), "plugin download failed");
                 }
             }
             thread::sleep(FETCH_PAUSE);
@@ -285,7 +283,7 @@ fn fetch(url: &str, folder: &Path, file: &str) -> anyhow::Result<()> {
     let mut out = fs::File::create(&draft)?;
     let mut from = answer.body_mut().as_reader().take(FETCH_SIZE_MAX + 1);
     let size = io::copy(&mut from, &mut out)?;
-    anyhow::ensure!(size <= FETCH_SIZE_MAX, "it has more than {FETCH_SIZE_MAX} bytes");
+    anyhow::ensure!(size <= FETCH_SIZE_MAX, "the file exceeds {FETCH_SIZE_MAX} bytes");
     drop(out);
     Ok(fs::rename(&draft, folder.join(file))?)
 }

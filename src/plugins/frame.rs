@@ -80,13 +80,13 @@ pub enum Frame {
 pub enum FrameError {
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("not a frame of a plugin")]
+    #[error("invalid frame magic")]
     Magic,
-    #[error("a frame of unknown type {0}")]
+    #[error("unknown frame type {0}")]
     Type(u8),
-    #[error("a frame of {0} bytes, more than {SIZE_MAX}")]
+    #[error("frame of {0} bytes exceeds the limit of {SIZE_MAX}")]
     TooLarge(usize),
-    #[error("a frame is cut short or holds no text where one belongs")]
+    #[error("malformed frame")]
     Malformed,
 }
 

@@ -52,13 +52,13 @@ const FRAME_MAX: Duration = Duration::from_secs(30);
 /// A failed request to or from a plugin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AskError {
-    #[error("the plugin has not answered in time")]
+    #[error("plugin request timed out")]
     Late,
-    #[error("too much waits for the plugin")]
+    #[error("plugin queue is full")]
     Busy,
-    #[error("the plugin is gone")]
+    #[error("plugin disconnected")]
     Gone,
-    #[error("nobody serves this")]
+    #[error("no handler for this path")]
     Unknown,
     /// An error reported by the handler.
     #[error("{0}")]
@@ -305,7 +305,7 @@ impl Link {
         };
         if !self.send(&Frame::Response { id, status, body }) {
             // Send a small error instead.
-            let body = "too much waits to be read".into();
+            let body = "response queue is full".into();
             self.push(Frame::Response { id, status: Status::Failed, body }.encode());
         }
     }

@@ -203,7 +203,7 @@ impl Mailbox {
         if let Err(error) = file.sync_data() {
             // The records are still delivered; a retry would duplicate them.
             let folder = self.folder.display();
-            tracing::error!("{folder} may forget messages if the machine fails: {error}");
+            tracing::error!(path = %folder, %error, "plugin queue fsync failed; a machine crash may lose messages");
         }
         Ok(missed)
     }
@@ -259,7 +259,7 @@ impl Mailbox {
             let read = File::open(&path)
                 .and_then(|file| file.read_exact_at(&mut bytes, found.end - begin));
             if let Err(error) = read {
-                tracing::error!("{} cannot be read: {error}", path.display());
+                tracing::error!(path = %path.display(), %error, "failed to read plugin queue");
                 bytes.clear();
             }
             let mut bytes = Bytes::from(bytes);
@@ -274,7 +274,7 @@ impl Mailbox {
                 return found;
             }
             if size == file_end - found.end {
-                tracing::error!("{}: what a plugin was to hear is not whole", path.display());
+                tracing::error!(path = %path.display(), "plugin queue is corrupt; skipping rest of segment");
                 found.end = file_end;
                 return found;
             }
@@ -323,14 +323,14 @@ impl Mailbox {
     fn forget(&self, state: &mut State) {
         // A failure only causes duplicate deliveries.
         if let Err(error) = self.taken.write_all_at(&state.done.to_le_bytes(), 0) {
-            tracing::warn!("{}: {error}", self.folder.display());
+            tracing::warn!(path = %self.folder.display(), %error, "failed to store plugin queue offset");
         }
         let begin = state.begins.back().copied().unwrap_or_default();
         if state.done == state.end
             && state.end - begin > REST_SIZE_MAX
             && let Err(error) = self.begin_file(state)
         {
-            tracing::warn!("{}: {error}", self.folder.display());
+            tracing::warn!(path = %self.folder.display(), %error, "failed to create plugin queue segment");
         }
         while let (Some(first), Some(next)) = (state.begins.front(), state.begins.get(1))
             && *next <= state.done
@@ -390,7 +390,7 @@ impl Mailbox {
         drop(state);
         self.is_news.notify_all();
         if let Err(error) = fs::remove_dir_all(&self.folder) {
-            tracing::warn!("{} cannot be removed: {error}", self.folder.display());
+            tracing::warn!(path = %self.folder.display(), %error, "failed to remove plugin queue");
         }
     }
 
@@ -454,7 +454,7 @@ mod tests {
             assert_eq!(read(&mailbox, 9).0, ["b", "c"]);
             mailbox.take(end, Duration::from_hours(1));
         }
-        assert_eq!(mailbox.rewind(), 1, "it has died of b too often");
+        assert_eq!(mailbox.rewind(), 1, "b exceeded the rewind limit");
         assert_eq!(read(&mailbox, 9).0, ["c"]);
         drop(mailbox);
         let last = folder.path().join("box").join("00000000000000000000");

@@ -144,7 +144,7 @@ impl Plugins {
     /// # Errors
     /// The directory is unusable, or a thread cannot be spawned.
     pub fn start(settings: Settings, server: Box<dyn Server>) -> anyhow::Result<Self> {
-        let named = || format!("the folder of plugins {}", settings.folder.display());
+        let named = || format!("plugin directory {}", settings.folder.display());
         let sandboxes = settings.folder.join("plugindata");
         let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&sandboxes);
         made.with_context(named)?;
@@ -193,7 +193,7 @@ impl Plugins {
                 started_ms: program.as_ref().map_or(0, |p| p.started_ms.load(Ordering::Relaxed)),
                 last_error: program.map_or_else(String::new, |it| match is_there {
                     true => it.last_error(),
-                    false => trouble(&it, "it runs, and has no connection"),
+                    false => trouble(&it, "running but not connected"),
                 }),
             }
         };
@@ -204,7 +204,7 @@ impl Plugins {
             .collect();
         for (since, file, program) in programs {
             let is_named = known.values().any(|known| known.name == file);
-            let last_error = trouble(&program, "it runs, and has not said what it is");
+            let last_error = trouble(&program, "running but not registered");
             if !is_named && !last_error.is_empty() {
                 let (created_ms, updated_ms) = (unix_ms(since), unix_ms(since));
                 let known =
@@ -240,7 +240,7 @@ impl Plugins {
             let plugin = no.to_owned();
             let answer = move |said: Result<Bytes, AskError>| {
                 if let Err(error) = said {
-                    tracing::warn!(plugin, "it has not taken its new settings: {error}");
+                    tracing::warn!(plugin, %error, "plugin configuration update failed");
                 }
             };
             let config = Value::Object(config).to_string().into();
@@ -400,11 +400,11 @@ impl Plugins {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&sandbox)?;
         let before = self.state().links.insert(no.clone(), link.clone());
         if let Some(before) = before.filter(|before| !Arc::ptr_eq(before, link)) {
-            tracing::warn!(plugin = no, "it has come a second time: the first one is told to stop");
+            tracing::warn!(plugin = no, "plugin connected twice; stopping the older instance");
             stop(&before);
         }
         let (version, methods) = (&info.version, info.methods.join(", "));
-        tracing::info!(plugin = no, "version {version} is there: {methods}");
+        tracing::info!(plugin = no, %version, %methods, "plugin registered");
         self.0.server.changed();
         let plugins = self.clone();
         link.beginning.then(Box::new(move || plugins.0.server.changed()));
@@ -427,14 +427,14 @@ impl Plugins {
             None => self.register(link, &info),
         };
         greeted.unwrap_or_else(|error| {
-            let why = format!("it is turned away: {error}");
+            let why = format!("registration rejected: {error}");
             match program {
                 Some((file, program)) => {
                     let is_rival = matches!(error, RegistryError::Taken(_));
                     let rival = is_rival.then(|| (info.no.clone(), pid));
                     program.refuse(&file, Refusal { why, rival });
                 }
-                None => tracing::warn!(plugin = info.no, "{why}"),
+                None => tracing::warn!(plugin = info.no, reason = %why, "plugin rejected"),
             }
             Started { error: error.to_string(), ..Started::default() }
         })
@@ -461,7 +461,7 @@ impl Plugins {
         let mut state = self.state();
         if state.links.get(no).is_some_and(|known| Arc::ptr_eq(known, link)) {
             state.links.remove(no);
-            tracing::info!(plugin = no, "it is gone");
+            tracing::info!(plugin = no, "plugin disconnected");
         }
         drop(state);
         // A replaced connection may also have left open streams.

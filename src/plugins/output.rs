@@ -89,13 +89,13 @@ impl Output {
             if second.elapsed().as_secs() > 0 {
                 if told > RATE_MAX {
                     let more = told - RATE_MAX;
-                    tracing::warn!(plugin = plugin(), "{more} more line(s) are left out");
+                    tracing::warn!(plugin = plugin(), count = more, "plugin output rate limited; lines not logged");
                 }
                 (second, told) = (Instant::now(), 0);
             }
             told = told.saturating_add(1);
             if told <= RATE_MAX {
-                tracing::info!(plugin = plugin(), "{text}");
+                tracing::info!(plugin = plugin(), line = %text, "plugin output");
             }
             self.push(stream, text);
         }

@@ -102,7 +102,7 @@ impl Post {
     /// Deletes the queues of unknown plugins. The others are opened lazily.
     pub fn new(plugins: &Plugins) -> Self {
         if let Err(error) = sweep(plugins) {
-            tracing::warn!("what waits for plugins of before stays on the disk: {error}");
+            tracing::warn!(%error, "failed to remove queues of uninstalled plugins");
         }
         Self { plugins: plugins.clone(), mailboxes: Arc::default(), broken: Arc::default() }
     }
@@ -116,7 +116,7 @@ impl Post {
         for kind in Kind::ALL {
             for no in self.plugins.expected(kind.method()) {
                 if let Err(error) = self.mailbox(kind, &no) {
-                    tracing::error!(plugin = no, "what waits for it cannot be opened: {error}");
+                    tracing::error!(plugin = no, %error, "failed to open plugin queue");
                 }
             }
         }
@@ -167,19 +167,16 @@ impl Post {
             match kept {
                 Ok(gone) => {
                     if self.broken().remove(&name).is_some() {
-                        tracing::info!(plugin = no, "messages can wait for it again");
+                        tracing::info!(plugin = no, "plugin queue recovered");
                     }
                     if gone > 0 {
                         missed.fetch_add(gone, Ordering::Relaxed);
-                        tracing::error!(
-                            plugin = no,
-                            "it never hears of {gone} message(s): too many wait"
-                        );
+                        tracing::error!(plugin = no, count = gone, "plugin queue full; dropped oldest messages");
                     }
                     return;
                 }
                 Err(error) if may_pass(error.kind(), tries, self.broken().contains_key(&name)) => {
-                    tracing::error!(plugin = no, "messages cannot wait for it: {error}");
+                    tracing::error!(plugin = no, %error, "failed to enqueue plugin messages; retrying");
                     thread::sleep(AGAIN);
                 }
                 Err(error) => {
@@ -188,10 +185,7 @@ impl Post {
                     let (mut broken, now) = (self.broken(), Instant::now());
                     if broken.get(&name).is_none_or(|told| now - *told >= TELL_AGAIN) {
                         broken.insert(name, now);
-                        tracing::error!(
-                            plugin = no,
-                            "it never hears of messages now: its mailbox is broken: {error}"
-                        );
+                        tracing::error!(plugin = no, %error, "plugin queue is broken; dropping messages");
                     }
                     return;
                 }
@@ -264,10 +258,7 @@ impl Courier {
             let missed = self.mailbox.rewind();
             if missed > 0 {
                 self.plugins.figures().missed.fetch_add(missed, Ordering::Relaxed);
-                tracing::error!(
-                    plugin = self.no,
-                    "it has ended again and again soon after it had taken {missed} message(s), which are left out"
-                );
+                tracing::error!(plugin = self.no, count = missed, "plugin crashed repeatedly after acknowledging messages; skipping them");
             }
         }
         // After a crash, deliver singly to isolate the message that caused it.
@@ -299,7 +290,7 @@ impl Courier {
                 self.suspect = self.suspect.max(end);
                 self.deaths += 1;
                 if is_single && self.deaths > DEATHS_MAX {
-                    tracing::error!(plugin = self.no, "it ends on a message, which is left out");
+                    tracing::error!(plugin = self.no, "plugin crashed repeatedly; skipping message");
                     figures.missed.fetch_add(count, Ordering::Relaxed);
                     self.deaths = 0;
                     self.mailbox.take(end, Duration::ZERO);
@@ -323,7 +314,7 @@ impl Courier {
             Err(error) => {
                 // The plugin received the batch, so it is not retried.
                 let count = letters.len();
-                tracing::warn!(plugin = self.no, "of {count} stored message(s) it says: {error}");
+                tracing::warn!(plugin = self.no, count, %error, "plugin failed to process stored messages");
             }
             Ok(_) => {}
         }
@@ -381,7 +372,7 @@ mod tests {
         let post = Post::new(&plugins);
         let place = folder_of(&plugins, Kind::Stored);
         fs::create_dir_all(&place).unwrap();
-        fs::write(place.join("a"), "no folder").unwrap();
+        fs::write(place.join("a"), "not a directory").unwrap();
         let keep = || {
             post.keep(Kind::Stored, "a", &[vec![1], vec![2]]);
             plugins.figures().missed.load(Ordering::Relaxed)

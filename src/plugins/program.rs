@@ -110,7 +110,7 @@ impl Shared {
     pub(super) fn refuse(&self, file: &str, refusal: Refusal) {
         let before = lock(&self.refusal).replace(refusal.clone());
         if before.is_none_or(|before| before.why != refusal.why) {
-            tracing::warn!(plugin = file, "{}", refusal.why);
+            tracing::warn!(plugin = file, reason = %refusal.why, "plugin rejected");
             self.output.push("server", refusal.why);
         }
     }
@@ -120,7 +120,7 @@ impl Shared {
     }
 
     pub(super) fn fail(&self, file: &str, why: String) {
-        tracing::warn!(plugin = file, "{why}");
+        tracing::warn!(plugin = file, error = %why, "plugin failed");
         self.output.push("server", why.clone());
         *lock(&self.last_error) = why;
     }
@@ -204,10 +204,10 @@ impl Run {
                     let why = match ended {
                         Ok(None) => return,
                         Ok(Some(status)) => match self.shared.output.last_error(written_before) {
-                            Some(words) => format!("the process has ended: {status}; {words}"),
-                            None => format!("the process has ended: {status}"),
+                            Some(words) => format!("process exited: {status}; {words}"),
+                            None => format!("process exited: {status}"),
                         },
-                        Err(error) => format!("the process is lost: {error}"),
+                        Err(error) => format!("failed to monitor process: {error}"),
                     };
                     self.shared.fail(&(self.name)(), why);
                 }
@@ -218,7 +218,7 @@ impl Run {
                     return;
                 }
                 Err(error) => {
-                    self.shared.fail(&self.place.file, format!("it cannot be started: {error}"));
+                    self.shared.fail(&self.place.file, format!("failed to start: {error}"));
                 }
             }
             if begun.elapsed() >= STEADY {
@@ -297,7 +297,7 @@ impl Run {
                 has_ended = self.ends_within(TERM_MAX);
             }
             if !has_ended {
-                tracing::warn!(plugin = (self.name)(), "it does not end, and is killed");
+                tracing::warn!(plugin = (self.name)(), "plugin did not stop; killing it");
             }
         }
         Ok((is_told, read))
@@ -322,9 +322,7 @@ pub(super) fn end_left(sandbox: &Path) {
         if told.is_some_and(|told| *told == sandbox.as_os_str().as_bytes()) {
             // Only processes started by the server are expected to lead their group.
             if killpg(Pid::from_raw(pid), Signal::SIGKILL).is_ok() {
-                tracing::warn!(
-                    "a plugin of a server that was killed still ran, process {pid}: it is ended"
-                );
+                tracing::warn!(pid, "killed orphaned plugin process");
             }
         }
     }

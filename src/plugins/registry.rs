@@ -64,20 +64,20 @@ pub(super) struct Keeper {
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     #[error(
-        "a plugin's number must have 1 to {NO_SIZE_MAX} letters, digits, dots, - or _, and no dot in front"
+        "a plugin ID must have 1 to {NO_SIZE_MAX} letters, digits, dots, - or _, and must not start with a dot"
     )]
     No,
-    #[error("this node knows {COUNT_MAX} plugins already: uninstall one")]
+    #[error("this node has reached its limit of {COUNT_MAX} plugins: uninstall one")]
     TooMany,
-    #[error("{0} has this number: take one of the two files away")]
+    #[error("{0} has the same plugin ID: remove one of the two files")]
     Taken(String),
-    #[error("its number has become free, and it is started anew")]
+    #[error("the plugin ID is now available; restarting the plugin")]
     Late,
-    #[error("{0} wants a {1}")]
+    #[error("{0} must be a {1}")]
     Kind(String, String),
-    #[error("there is no setting {0}")]
+    #[error("unknown setting {0}")]
     Unknown(String),
-    #[error("the list of plugins cannot be kept: {0}")]
+    #[error("failed to save the plugin registry: {0}")]
     Io(#[from] io::Error),
 }
 

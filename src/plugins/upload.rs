@@ -45,15 +45,15 @@ struct Current {
 pub enum UploadError {
     #[error("another plugin is being installed: try again when it is done")]
     Busy,
-    #[error("this is no name of a plugin")]
+    #[error("invalid plugin file name")]
     Name,
     #[error("{PLUGIN_TOO_LARGE}")]
     TooLarge,
-    #[error("this is no program for this machine")]
+    #[error("not an executable for this machine")]
     NoProgram,
-    #[error("the file has not come whole: send it again")]
+    #[error("incomplete upload: send the file again")]
     Broken,
-    #[error("the file cannot be written: {0}")]
+    #[error("failed to write the file: {0}")]
     Io(#[from] io::Error),
 }
 
@@ -127,7 +127,7 @@ impl Uploads {
             fs::rename(self.folder.join(DRAFT), self.folder.join(&current.name))?;
             fs::File::open(&self.folder)?.sync_all()?;
             current.has_name = true;
-            tracing::info!(plugin = current.name, "it is installed: {size} bytes");
+            tracing::info!(plugin = current.name, size, "plugin installed");
         }
         current.touched = Instant::now();
         Ok(())

@@ -6,7 +6,7 @@
 //!
 //! Stores messages in 64 channels across 64 Raft groups, five per entry, then looks up random ones.
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a measurement")]
+#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "benchmark")]
 
 use std::{
     path::PathBuf,
@@ -73,7 +73,7 @@ fn main() {
             let Completion::Response { result: Ok(Outcome::Rows(Rows::Found(found))), .. } =
                 receiver.recv().unwrap()
             else {
-                panic!("no answer")
+                panic!("unexpected response")
             };
             times.push(start.elapsed());
             let found = found[0].as_ref().map(|message| message.id);

@@ -12,7 +12,7 @@
     clippy::unwrap_used,
     clippy::indexing_slicing,
     clippy::wildcard_enum_match_arm,
-    reason = "a measurement"
+    reason = "benchmark"
 )]
 
 use std::{
@@ -66,10 +66,10 @@ fn run(count: u64, dir: PathBuf) {
     child(&["open", name]);
     fs::remove_dir_all(&path).unwrap();
     for per_entry in ["16", "1"] {
-        println!("{count} messages, {per_entry} in an entry:");
+        println!("{count} messages, {per_entry} per entry:");
         child(&["fill", name, &count.to_string(), per_entry]);
         child(&["open", name]);
-        println!("  and once more:");
+        println!("  second restart:");
         child(&["open", name]);
         fs::remove_dir_all(&path).unwrap();
     }
@@ -117,7 +117,7 @@ fn open(path: &Path) {
         }
     }
     println!(
-        "  databases open after {:.3} s, all slots loaded after {:.3} s; {entries} entries in the \
+        "  databases open after {:.3} s, all Raft groups loaded after {:.3} s; {entries} entries in the \
          logs, {applied} applied; {} MB resident",
         opened.as_secs_f64(),
         start.elapsed().as_secs_f64(),

@@ -69,7 +69,7 @@ impl Alarm {
             StorageError::Poisoned { database, reason }
         });
         if is_first {
-            tracing::error!("{failure}");
+            tracing::error!(error = %failure, "fatal storage error");
             on_fatal(failure);
         }
         failure.clone()
@@ -98,10 +98,9 @@ fn want(path: &Path, reason: &str) -> &'static str {
     let code = files.err().and_then(|e| e.raw_os_error());
     let is_short_of = |wanted| code == Some(wanted) || names(reason, wanted);
     if is_short_of(EMFILE) {
-        "; this process may open no more files: raise the limit (ulimit -n, LimitNOFILE= of a systemd \
-         unit, ulimits of a container)"
+        "; too many open files in this process: raise the limit (ulimit -n, systemd LimitNOFILE=, or container ulimits)"
     } else if is_short_of(ENFILE) {
-        "; this machine may open no more files: raise fs.file-max"
+        "; too many open files on this system: raise fs.file-max"
     } else {
         ""
     }

@@ -99,7 +99,7 @@ pub(crate) fn name_bytes<'a>(
         let size = name.len();
         return Err(StorageError::corrupt(
             keyspace,
-            format!("a name of {size} bytes does not fit a key"),
+            format!("name of {size} bytes is too long for a key"),
         ));
     }
     Ok(name.as_bytes())

@@ -49,15 +49,14 @@ const FORMAT_DRAFT: &str = "FORMAT.new";
 const LOCK_FILE: &str = "LOCK";
 const FORMAT_SIZE_MAX: u64 = 4096;
 /// Appended to the listing of a directory that looks like WuKongIM's.
-const OF_V2: &str = ", perhaps WuKongIM v2's";
+const OF_V2: &str = "; possibly WuKongIM v2";
 
 /// Why a data directory cannot be used. The directory is left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum DirError {
     /// The directory contains unrecognized files.
     #[error(
-        "{path} holds another program's data ({found}) and was left untouched; \
-         name an empty directory as data directory, or move what is there away{}",
+        "{path} contains another application's data ({found}) and was left untouched; use an empty directory as the data directory, or move the contents elsewhere{}",
         take_over(.found)
     )]
     Foreign {
@@ -68,8 +67,7 @@ pub enum DirError {
     },
     /// A newer build wrote the directory.
     #[error(
-        "{path} is in format {found} and this build reads up to {FORMAT_VERSION}; it was left \
-         untouched; start the newer build again"
+        "{path} is in format {found} and this build reads up to {FORMAT_VERSION}; it was left untouched; run the newer build"
     )]
     Newer {
         /// The directory.
@@ -79,8 +77,7 @@ pub enum DirError {
     },
     /// The FORMAT file is invalid.
     #[error(
-        "{path}/FORMAT is damaged ({reason}) and the directory was left untouched; restore the \
-         file or the whole directory from a backup"
+        "{path}/FORMAT is corrupt ({reason}) and the directory was left untouched; restore the file or the whole directory from a backup"
     )]
     Damaged {
         /// The directory.
@@ -90,9 +87,7 @@ pub enum DirError {
     },
     /// The directory belongs to another node.
     #[error(
-        "{path} holds the data of node {found}, and node {configured} is configured; it was left untouched. A \
-         node keeps its id: set WK_CLUSTER_NODEID={found} here, and write {found}@HOST for it in WK_CLUSTER_INITNODES \
-         on every node; or name another data directory"
+        "{path} belongs to node {found}, but node {configured} is configured; it was left untouched. Node IDs cannot change: set WK_CLUSTER_NODEID={found} here and list {found}@HOST in WK_CLUSTER_INITNODES on every node, or use another data directory"
     )]
     OtherNode {
         /// The directory.
@@ -104,8 +99,7 @@ pub enum DirError {
     },
     /// The directory was created with a different `cluster.slotCount`, which cannot change.
     #[error(
-        "{path} was made for {found} slots, and {configured} are configured; it was left \
-         untouched; configure {found}: the number of slots can't change"
+        "{path} was created with {found} slots, but {configured} are configured; it was left untouched; the slot count cannot change, so set cluster.slotCount to {found}"
     )]
     OtherSlotCount {
         /// The directory.
@@ -153,7 +147,7 @@ impl DataDir {
                 found.check(root, node, slots)?;
                 if found.version < FORMAT_VERSION {
                     let path = root.display();
-                    tracing::info!("{path}: format {} becomes {FORMAT_VERSION}", found.version);
+                    tracing::info!(%path, from = found.version, to = FORMAT_VERSION, "upgrading data directory format");
                     Format { version: FORMAT_VERSION, ..found }.write(root)?;
                 }
             }
@@ -263,7 +257,7 @@ impl Format {
     fn parse(text: &str) -> Result<Self, String> {
         let mut lines = text.lines();
         if lines.next() != Some(PROGRAM) {
-            return Err(format!("it does not begin with `{PROGRAM}`"));
+            return Err(format!("first line is not `{PROGRAM}`"));
         }
         let fields: Vec<(&str, &str)> = lines.filter_map(|line| line.split_once(": ")).collect();
         let field = |name: &str| {
@@ -271,7 +265,7 @@ impl Format {
                 .iter()
                 .find(|(key, _)| *key == name)
                 .and_then(|(_, value)| value.trim().parse::<u64>().ok())
-                .ok_or_else(|| format!("no number for `{name}`"))
+                .ok_or_else(|| format!("missing or invalid field `{name}`"))
         };
         let version = u32::try_from(field("format")?).map_err(|e| e.to_string())?;
         if version > FORMAT_VERSION {
@@ -285,7 +279,7 @@ impl Format {
             Err(_) => count,
         };
         if count == 0 || !number_count.is_multiple_of(count) {
-            return Err(format!("{count} slots with {number_count} numbers"));
+            return Err(format!("cannot divide {number_count} slots among {count} Raft groups"));
         }
         Ok(Self {
             version,
@@ -350,13 +344,10 @@ fn shut(root: &Path) {
     });
     match shut {
         Ok(false) => {}
-        Ok(true) => tracing::info!("{}: only its user may read it now", root.display()),
+        Ok(true) => tracing::info!(path = %root.display(), "restricted data directory access to its owner"),
         // A mounted volume may belong to another user.
         Err(error) => {
-            tracing::warn!(
-                "{}: every user of this machine may read tokens and messages there, and that can't be changed ({error})",
-                root.display()
-            );
+            tracing::warn!(path = %root.display(), %error, "failed to restrict data directory permissions; all local users may read tokens and messages");
         }
     }
 }
@@ -369,8 +360,7 @@ pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
 /// Migration advice if the directory looks like WuKongIM v2's.
 fn take_over(found: &str) -> &'static str {
     if found.ends_with(OF_V2) {
-        "; to keep its users and messages let v2 run on them beside this node and copy them with `jindou import`, \
-         see docs/import.md"
+        "; to migrate its users and messages, run v2 alongside this node and use `jindou import` (docs/import.md)"
     } else {
         ""
     }
@@ -457,7 +447,7 @@ fn users(path: &Path) -> Option<String> {
     let (folder, owner) =
         path.ancestors().find_map(|folder| Some((folder, fs::metadata(folder).ok()?.uid())))?;
     let own = fs::metadata("/proc/self").ok()?.uid();
-    Some(format!("this process is user {own}, and {} belongs to user {owner}", folder.display()))
+    Some(format!("this process runs as user {own}, but {} belongs to user {owner}", folder.display()))
 }
 
 fn unix_ms() -> u64 {

@@ -13,7 +13,7 @@ use crate::dir::DirError;
 pub enum StorageError {
     /// A write or fsync failed. The on-disk state is unknown, so the database rejects all requests
     /// until a restart, and the process must stop acknowledging writes (G1).
-    #[error("the {database} database failed and takes nothing more: {reason}")]
+    #[error("the {database} database failed and rejects further requests: {reason}")]
     Poisoned {
         /// `log` or `state`.
         database: &'static str,
@@ -29,17 +29,17 @@ pub enum StorageError {
     },
     /// A read hit an I/O error or a checksum mismatch. The node must exit
     /// ([`OnFatal`](crate::OnFatal)).
-    #[error("what was stored can't be read back: {0}")]
+    #[error("stored data is corrupt or unreadable: {0}")]
     Damaged(Arc<str>),
     /// A read failed for lack of resources. Nothing was changed, and it can be retried.
     #[error("read failed: {0}")]
     Read(Arc<str>),
     /// A snapshot chunk is corrupt or out of order. The install is aborted and the Raft group's
     /// rows are unchanged.
-    #[error("snapshot chunk refused: {0}")]
+    #[error("snapshot chunk rejected: {0}")]
     Chunk(Arc<str>),
     /// The storage thread has stopped for shutdown.
-    #[error("the storage is closed")]
+    #[error("storage is closed")]
     Closed,
 }
 
@@ -107,8 +107,7 @@ pub enum OpenError {
     /// Synced data was lost or altered. Votes and acknowledged messages may be missing, so the node
     /// must not start. All files are left unchanged.
     #[error(
-        "{path} is damaged: {reason}; the node does not start without what it had promised to keep. \
-         Run `jindou data repair` to see what can be recovered, or restore a backup (docs/disks.md)"
+        "{path} is corrupt: {reason}; startup aborted because acknowledged data may be lost. Run `jindou data repair` to see what can be recovered, or restore a backup (docs/disks.md)"
     )]
     Damaged {
         /// The corrupt file, or the database that lacks a file.
@@ -117,7 +116,7 @@ pub enum OpenError {
         reason: String,
     },
     /// The engine failed to open the database.
-    #[error("the database {path} does not open: {reason}")]
+    #[error("failed to open database {path}: {reason}")]
     Database {
         /// Its directory.
         path: PathBuf,
@@ -136,7 +135,7 @@ pub enum OpenError {
         source: io::Error,
     },
     /// A thread could not be started.
-    #[error("starting a thread: {source}")]
+    #[error("failed to spawn thread: {source}")]
     Thread {
         /// The OS error.
         source: io::Error,

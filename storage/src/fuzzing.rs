@@ -1,7 +1,7 @@
 //! Fuzzing entry points that feed arbitrary bytes to every storage decoder. Used by
 //! `fuzz/fuzz_targets/stored.rs` and the tests below.
 
-#![expect(clippy::expect_used, reason = "whoever calls this looks for panics")]
+#![expect(clippy::expect_used, reason = "fuzz targets report failures by panicking")]
 
 use bytes::Bytes;
 use jindou_core::id::SlotId;
@@ -31,11 +31,11 @@ pub fn row(key: &[u8], value: &[u8]) {
             continue;
         };
         let raw = match &stored {
-            Stored::Row(row) => keyspace::encode(slot, row).expect("what was read can be written"),
+            Stored::Row(row) => keyspace::encode(slot, row).expect("a decoded row must encode"),
             Stored::Applied(applied) => keyspace::encode_applied(slot, *applied),
         };
-        let value = raw.value.expect("a row that was read is there");
-        let (slot_again, again) = keyspace::decode(raw.table, &raw.key, &value).expect("ours");
+        let value = raw.value.expect("a decoded row has a value");
+        let (slot_again, again) = keyspace::decode(raw.table, &raw.key, &value).expect("an encoded row must decode");
         assert_eq!(slot_again, slot);
         assert_eq!(format!("{again:?}"), format!("{stored:?}"));
     }

@@ -175,7 +175,7 @@ impl Room {
             // The database is poisoned; the state thread's next commit reports it.
             Err(e) if !self.failed => {
                 self.failed = true;
-                tracing::error!("sealing a memtable of {}: {e}", &**watched.keyspace.name());
+                tracing::error!(keyspace = %&**watched.keyspace.name(), error = %e, "failed to seal memtable");
             }
             Err(_) => {}
         }
@@ -219,7 +219,7 @@ mod tests {
 
         let end = Instant::now() + Duration::from_secs(20);
         while room.is_flushing() {
-            assert!(Instant::now() < end, "a flush does not end");
+            assert!(Instant::now() < end, "flush timed out");
             std::thread::yield_now();
         }
         room.clean();
@@ -264,11 +264,11 @@ mod tests {
             small.iter().for_each(|keyspace| keyspace.insert([0], [0]).unwrap());
             janitor.wrote(2 << 20);
             while all.iter().any(|keyspace| keyspace.tree.active_memtable().size() > 0) {
-                assert!(Instant::now() < end, "one was not sealed");
+                assert!(Instant::now() < end, "a memtable was not sealed");
                 std::thread::sleep(Duration::from_millis(10));
             }
             while large.tree.version_memtable_size_sum() > 0 {
-                assert!(Instant::now() < end, "it stays in memory");
+                assert!(Instant::now() < end, "flushed memtable was not freed");
                 std::thread::sleep(Duration::from_millis(10));
             }
         }

@@ -35,7 +35,7 @@ pub(crate) fn check(database: &Path, synced: Synced) -> Result<(), OpenError> {
     let version = database.join("version");
     if found(fs::read(&version)).map_err(failed)?.is_none_or(|version| version.is_empty()) {
         if !numbers.is_empty() || synced.last > 0 {
-            return Err(damaged(&version, "it is missing or empty"));
+            return Err(damaged(&version, "file is missing or empty"));
         }
         // The first startup crashed early, and fjall would fail on the leftovers.
         return found(fs::remove_dir_all(database)).map(|_| ()).map_err(failed);
@@ -74,19 +74,19 @@ fn keyspace(path: &Path, is_needed: bool) -> Result<(), OpenError> {
     let current = path.join("current");
     let Some(content) = found(fs::read(&current)).map_err(failed)? else {
         if is_needed || !names(&path.join("tables")).map_err(failed)?.is_empty() {
-            return Err(damaged(&current, "it is missing"));
+            return Err(damaged(&current, "file is missing"));
         }
         return Ok(());
     };
     let Some((id, sum)) = parse(&content) else {
-        return Err(damaged(&current, "its size is wrong"));
+        return Err(damaged(&current, "invalid file size"));
     };
     let manifest = path.join(format!("v{id}"));
     let Some(content) = found(fs::read(&manifest)).map_err(failed)? else {
-        return Err(damaged(&manifest, "it is missing"));
+        return Err(damaged(&manifest, "file is missing"));
     };
     if xxh3_128(&content) != sum {
-        return Err(damaged(&manifest, "its checksum is wrong"));
+        return Err(damaged(&manifest, "checksum mismatch"));
     }
     Ok(())
 }
@@ -217,7 +217,7 @@ mod tests {
         fs::create_dir_all(path.join("keyspaces")).unwrap();
         fs::write(path.join("0.jnl"), [0; 100]).unwrap();
         fs::write(path.join("version"), []).unwrap();
-        assert!(Database::builder(&path).worker_threads(2).open().is_err(), "fjall can do it now");
+        assert!(Database::builder(&path).worker_threads(2).open().is_err(), "fjall now handles this; remove the workaround");
         refused(&path, ["version", "missing or empty"]);
         check(&path, Synced::default()).unwrap();
         Database::builder(&path).worker_threads(2).open().unwrap();

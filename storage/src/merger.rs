@@ -52,9 +52,9 @@ impl Merger {
                 let reason = match catch_unwind(AssertUnwindSafe(|| merge(&database, &keyspace))) {
                     Ok(Ok(())) => return,
                     Ok(Err(e)) => e.to_string(),
-                    Err(_) => "it has panicked, see panic.log".to_owned(),
+                    Err(_) => "panicked, see panic.log".to_owned(),
                 };
-                alarm.raise(&format!("merging tables of {}: {reason}", &**keyspace.name()));
+                alarm.raise(&format!("L0 compaction of {} failed: {reason}", &**keyspace.name()));
             };
             // If spawning fails, the next poll retries.
             self.running = Builder::new().name("state-merger".into()).spawn(work).ok();
@@ -273,7 +273,7 @@ mod tests {
         let janitor = Janitor::start("test", dir.path(), watched, merger, Duration::ZERO).unwrap();
         janitor.wrote(1 << 20);
         let failure = failures.recv_timeout(Duration::from_secs(20)).unwrap();
-        assert!(failure.contains("merging tables of rows"), "{failure}");
+        assert!(failure.contains("L0 compaction of rows"), "{failure}");
     }
 
     #[test]
@@ -291,6 +291,6 @@ mod tests {
         merger.look([&grown.keyspace].into_iter());
         merger.wait();
         let failure = failures.try_recv().unwrap();
-        assert!(failure.contains("merging tables of rows: it has panicked"), "{failure}");
+        assert!(failure.contains("L0 compaction of rows failed: panicked"), "{failure}");
     }
 }

@@ -119,7 +119,7 @@ impl Commits {
         let synced = read(database)?;
         let last = stored.unwrap_or(synced.last);
         if last < synced.last {
-            let reason = format!("it ends at commit {last}, and {} was synced", synced.last);
+            let reason = format!("last commit is {last}, but commit {} was synced", synced.last);
             return Err(OpenError::Damaged { path: database.to_owned(), reason });
         }
         let is_new = synced == Synced::NOTHING;
@@ -161,7 +161,7 @@ impl Commits {
         {
             // This only weakens lost-write detection at the next startup.
             self.failed = true;
-            tracing::warn!("{} can't be written: {e}", self.path.display());
+            tracing::warn!(path = %self.path.display(), error = %e, "failed to write sync marker");
         }
     }
 
@@ -219,7 +219,7 @@ mod tests {
         commits.synced();
         assert_eq!(read(&database).unwrap(), Synced { first: 1, last: 2 });
         let refused = Commits::open(&database, Some(1)).map(|_| ()).unwrap_err().to_string();
-        assert!(refused.contains("it ends at commit 1, and 2 was synced"), "{refused}");
+        assert!(refused.contains("last commit is 1, but commit 2 was synced"), "{refused}");
         fs::remove_file(path_of(&database)).unwrap();
         assert_eq!(Commits::open(&database, Some(1)).unwrap().last, 1);
         assert_eq!(read(&database).unwrap(), Synced { first: 2, last: 1 });

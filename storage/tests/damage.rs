@@ -196,7 +196,7 @@ fn damaged_tables_of_the_state_are_told_and_never_read() {
             }
         });
     }
-    println!("{refused} refused, {told} told, {harmless} not read");
+    println!("{refused} rejected, {told} reported, {harmless} not read");
     assert!(refused > 0 && told > 0);
 }
 
@@ -282,7 +282,7 @@ fn a_damaged_log_is_refused_or_told() {
             }
         });
     }
-    println!("{refused} refused, {told} told, {harmless} harmless");
+    println!("{refused} rejected, {told} reported, {harmless} harmless");
     assert!(refused > 0);
 }
 
@@ -299,7 +299,7 @@ fn every_synced_commit_is_missed_and_what_is_torn_behind_them_is_not() {
     let whole = fs::read(&path).unwrap();
     let end = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     // Corrupt acknowledged data, up to its last byte.
-    for (change, word) in [(end - 1, "not whole"), (end - 40, "not whole"), (end / 2, "not whole")]
+    for (change, word) in [(end - 1, "invalid batch"), (end - 40, "invalid batch"), (end / 2, "invalid batch")]
     {
         let mut bytes = whole.clone();
         bytes[change] ^= 1;
@@ -327,9 +327,9 @@ fn every_synced_commit_is_missed_and_what_is_torn_behind_them_is_not() {
         assert_eq!(read_log(&log), Some(true));
     }
     fs::remove_file(&path).unwrap();
-    assert!(open_log(dir.path(), counter().0).is_err(), "it is gone");
+    assert!(open_log(dir.path(), counter().0).is_err(), "missing journal was accepted");
     fs::remove_dir_all(dir.path().join("log")).unwrap();
-    assert!(open_log(dir.path(), counter().0).is_err(), "all of it is gone");
+    assert!(open_log(dir.path(), counter().0).is_err(), "missing database was accepted");
 }
 
 #[test]

@@ -123,7 +123,7 @@ fn a_damaged_format_file_is_told() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("FORMAT"), text).unwrap();
-        refused(dir.path(), &["FORMAT", "damaged"]);
+        refused(dir.path(), &["FORMAT", "corrupt"]);
     }
 }
 

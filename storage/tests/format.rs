@@ -301,7 +301,7 @@ fn check(path: &Path, version: u32) {
     };
     assert_eq!(*found, expected);
     let Outcome::Slot(slot) = wait(|done| state.open_slot(SLOT, done)).unwrap() else {
-        panic!("no slot");
+        panic!("expected an opened Raft group");
     };
     assert_eq!(slot.rows.applied.unwrap().index, LAST);
     assert_eq!(slot.membership, Some(Bytes::from_static(b"members")));

@@ -210,11 +210,7 @@ fn acknowledged_entries_survive_the_kill() {
         for group in 0..GROUP_COUNT {
             let state = load(&log, group);
             let told = |word: &str| told.get(&(word.to_owned(), group)).copied();
-            assert!(
-                state.last >= told("entry"),
-                "{state:?} against {told:?}",
-                told = told("entry")
-            );
+            assert!(state.last >= told("entry"), "{state:?} is behind {:?}", told("entry"));
             let purged = state.purged.as_ref().map(|(index, _)| *index);
             assert!(purged >= told("purge"));
             if let Some((index, mark)) = &state.purged {
@@ -230,8 +226,8 @@ fn acknowledged_entries_survive_the_kill() {
             assert!(state.tail == expected, "group {group} has lost or changed entries");
         }
     }
-    assert!(acked > 0, "the child never got an answer");
-    println!("{acked} answers, none lost");
+    assert!(acked > 0, "the child received no acknowledgement");
+    println!("{acked} acknowledgements, none lost");
 }
 
 fn open_state(dir: &Path, tells: bool) -> StateLane {
@@ -350,9 +346,9 @@ fn rows_and_position_survive_the_kill_together() {
         for slot in 0..GROUP_COUNT {
             let [applied, last_seq, own_seq, received] = seen(&state, SlotId(slot));
             let synced = told.get(&("synced".to_owned(), slot)).copied().unwrap_or(0);
-            assert!(applied >= synced, "{applied} applied, {synced} told durable");
+            assert!(applied >= synced, "{applied} applied, {synced} reported durable");
             let expected = [applied * BATCH, applied * BATCH, applied];
-            assert_eq!([last_seq, own_seq, received], expected, "slot {slot}");
+            assert_eq!([last_seq, own_seq, received], expected, "Raft group {slot}");
         }
     }
     assert!(!told.is_empty(), "the child never synced");
@@ -445,6 +441,6 @@ fn an_install_is_done_wholly_or_not_at_all() {
         let left = std::fs::read_dir(dir.path().join("install")).unwrap().count();
         assert_eq!(left, 0);
     }
-    assert!(installs > 0, "no install ever ended");
+    assert!(installs > 0, "no install completed");
     println!("{installs} installs, found at {seen_applied:?}");
 }

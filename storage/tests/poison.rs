@@ -97,7 +97,7 @@ fn child_log() {
     for result in [vote, read] {
         assert!(matches!(result, Err(StorageError::Poisoned { .. })));
     }
-    assert_eq!(count.load(Ordering::SeqCst), 1, "told twice");
+    assert_eq!(count.load(Ordering::SeqCst), 1, "fatal error reported twice");
     assert_eq!(log.queue_size(), 0);
     println!("acked {acked}");
 }

@@ -191,7 +191,7 @@ fn a_start_after_a_kill_reads_the_journals_and_little_else() {
     }
     let (time, read) = (begun.elapsed(), read_size() - before);
     println!(
-        "{applied} channels: all slots open after {time:.2?}, {} MB read, {} MB of journals",
+        "{applied} channels: all Raft groups open after {time:.2?}, {} MB read, {} MB of journals",
         read >> 20,
         journals >> 20
     );

@@ -113,7 +113,7 @@ fn who_came_back_empty_to_a_lost_cluster_joins_the_new_one_when_emptied_again() 
 
 #[test]
 fn a_node_that_is_stopped_while_it_begins_serves_the_next_time() {
-    let mut dice = Dice::new("found::a_node_that_is_stopped_while_it_begins_serves_the_next_time");
+    let mut dice = Dice::new("bootstrap::node_killed_during_bootstrap_restarts");
     let mut node = Node::prepare(&[]);
     for _ in 0..6 {
         node.launch();

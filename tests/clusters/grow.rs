@@ -98,7 +98,7 @@ fn a_node_that_has_lost_its_disk_begins_no_cluster_beside_its_own() {
     machines.0[0].wipe();
     // It has no configured peers.
     machines.0[0].launch();
-    machines.await_word(0, "takes this node for a member of its cluster");
+    machines.await_word(0, "lists this node as a member of its cluster");
     // With a seed it rejoins and recovers all data.
     machines.0[0].kill();
     let seed = machines.member(1);
@@ -120,7 +120,7 @@ fn a_node_that_dies_as_soon_as_another_has_joined_goes_on() {
     machines.0[0].terminate();
     machines.list(&[0, 1]);
     machines.0.iter_mut().for_each(Node::launch);
-    eventually("a second node", || machines.0[0].log().contains(" joins").then_some(()));
+    eventually("a second node", || machines.0[0].log().contains("node is joining").then_some(()));
     machines.0[0].kill();
     machines.0[0].launch();
     machines.wait_all();

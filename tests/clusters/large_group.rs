@@ -142,5 +142,5 @@ fn content(seq: u32) -> String {
 
 fn login(uid: &str, node: &Door) -> Client {
     let login = Login::new(uid, Transport::Tcp);
-    eventually(&format!("log-in of {uid}"), || Client::login_at(&node.tcp, &node.ws, &login).ok())
+    eventually(&format!("login of {uid}"), || Client::login_at(&node.tcp, &node.ws, &login).ok())
 }

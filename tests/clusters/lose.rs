@@ -14,7 +14,7 @@ fn without_a_majority_the_node_and_its_operator_know_who_is_missing() {
     machines.0[2].kill();
     let text = machines.await_word(0, "nothing can be written until");
     assert!(text.contains("node 2 or 3 is back"), "{text}");
-    crate::support::eventually("a red /health", || (!machines.0[0].serves()).then_some(()));
+    crate::support::eventually("/health fails", || (!machines.0[0].serves()).then_some(()));
     let told = machines.operate(0, &["cluster", "status"]);
     assert!(!told.status.success());
     let text = String::from_utf8_lossy(&told.stderr).into_owned();
@@ -26,7 +26,7 @@ fn without_a_majority_the_node_and_its_operator_know_who_is_missing() {
     });
     machines.0[1].wait_ready();
     let told = machines.operate(0, &["cluster", "recover", "1"]);
-    assert!(!told.status.success(), "a majority is there: {told:?}");
+    assert!(!told.status.success(), "the cluster has a quorum: {told:?}");
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_copy_of_when_a_node_was_alone_founds_no_second_world() {
     machines.0[0].launch();
     assert!(!machines.0[0].ended().success());
     let log = machines.0[0].log();
-    assert!(log.contains("it is an old copy"), "{log}");
+    assert!(log.contains("it is an outdated copy"), "{log}");
     machines.0[0].wipe();
     machines.0[0].launch();
     machines.wait_all();
@@ -96,8 +96,8 @@ fn an_old_copy_of_a_disk_neither_votes_nor_loses_what_was_acknowledged() {
     fs::rename(&backup, machines.0[2].data()).unwrap();
     machines.0[2].launch();
     machines.0[1].signal(Signal::SIGCONT);
-    crate::support::eventually("a word about the old disk", || {
-        machines.0[2].log().contains("has gone back").then_some(())
+    crate::support::eventually("the rollback warning", || {
+        machines.0[2].log().contains("data directory rollback detected").then_some(())
     });
     // Node 1 has every acknowledged write, and node 2 catches up from it.
     machines.0[0].launch();

@@ -95,7 +95,7 @@ impl Machines {
 
     /// Waits until each slot has `count` replicas, a leader and no learners.
     pub fn await_copies(&self, place: usize, count: usize) {
-        eventually_within(SPREAD_MAX, &format!("{count} copies of each slot"), || {
+        eventually_within(SPREAD_MAX, &format!("{count} replicas of each slot"), || {
             let info = self.0[place].api().look("/cluster/info").ok()?;
             let slots = info["slots"].as_array()?;
             let is_whole = |slot: &Value| {

@@ -21,7 +21,7 @@ fn a_node_that_boots_first_at_a_new_address_is_found_by_the_others() {
     }
     written.check(&machines.0[1]);
     let moved = machines.0[1].cluster();
-    eventually("the new address in the document of the cluster", || {
+    eventually("the new address in /cluster/info", || {
         (machines.info(0)["nodes"][1]["clusterAddr"] == moved).then_some(())
     });
 }

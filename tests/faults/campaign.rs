@@ -32,7 +32,7 @@ fn plays_on() {
         let turn = if time.is_some() { TURN } else { Duration::ZERO };
         // A run that panics prints its own reason; the campaign continues.
         let played = panic::catch_unwind(|| play(scenario, seed, turn));
-        let played = played.unwrap_or_else(|_| Err(format!("{}: it broke off", scenario.name)));
+        let played = played.unwrap_or_else(|_| Err(format!("{}: panicked", scenario.name)));
         if let Err(text) = played {
             println!("FAILED {text}");
             failed.push(text);

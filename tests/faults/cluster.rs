@@ -126,7 +126,7 @@ impl<'n> Cluster<'n> {
         let (start, id) = (Instant::now(), self.id(place));
         let node = &mut self.nodes[place];
         while !node.serves() {
-            assert!(node.is_alive(), "node {id} ended instead of serving");
+            assert!(node.is_alive(), "node {id} exited during startup");
             assert!(start.elapsed() < START_MAX, "node {id} does not serve after {START_MAX:?}");
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -186,8 +186,8 @@ impl<'n> Cluster<'n> {
     pub fn await_fault(&mut self, place: usize, why: &str) {
         let (id, node) = (self.id(place), &mut self.nodes[place]);
         let status = node.ended();
-        assert!(!status.success(), "node {id} ended with {status}");
-        assert!(node.log().contains(why), "node {id} did not say `{why}`");
+        assert!(!status.success(), "node {id} exited with {status}");
+        assert!(node.log().contains(why), "node {id} did not log `{why}`");
     }
 
     /// SIGSTOP.
@@ -204,7 +204,7 @@ impl<'n> Cluster<'n> {
     pub fn stop(&mut self, place: usize) -> Duration {
         let id = self.id(place);
         let (status, took) = self.nodes[place].terminate();
-        assert!(status.success(), "node {id} ended with {status} after SIGTERM");
+        assert!(status.success(), "node {id} exited with {status} after SIGTERM");
         took
     }
 
@@ -250,7 +250,7 @@ impl<'n> Cluster<'n> {
     pub fn spread(&self, place: usize) -> io::Result<BTreeMap<u16, (u32, u32)>> {
         let api = Api::new(self.nodes[place].api_address()).within(Duration::from_secs(5));
         let all = api.look("/cluster/allslot")?;
-        let strange = || io::Error::other(format!("strange slots {all}"));
+        let strange = || io::Error::other(format!("malformed slot list: {all}"));
         let slots = all["data"].as_array().ok_or_else(strange)?;
         let id = |value: &serde_json::Value| value.as_u64().and_then(|id| u16::try_from(id).ok());
         let mut nodes = BTreeMap::<u16, (u32, u32)>::new();

@@ -39,7 +39,7 @@ impl Table {
     }
 
     fn print(&self) {
-        println!("\n| figure | median | all |\n|---|---|---|");
+        println!("\n| metric | median | all |\n|---|---|---|");
         for (name, values) in &self.0 {
             let mut sorted = values.clone();
             sorted.sort_by(f64::total_cmp);
@@ -71,7 +71,7 @@ fn of_a_cluster() {
         if wanted("cut") && nodes > 1 {
             with_network(|network| match network.wire() {
                 Some(_) => failover(&mut table, network, nodes, Kind::Cut, round),
-                None => println!("cut: left out, it needs network namespaces (run as root)"),
+                None => println!("cut: skipped, requires network namespaces (run as root)"),
             });
         }
         if wanted("idle") {
@@ -128,7 +128,7 @@ fn load(table: &mut Table, nodes: usize) {
         table.add(&format!("{name}: p99 ms"), number(&report["sendack"]["p99_us"]) / 1000.0);
         table.add(&format!("{name}: CPU of all nodes, µs per send"), cpu * 1e6 / acked);
         let failures = report["failures"].as_array().map_or(1, Vec::len);
-        table.add(&format!("{name}: broken promises"), failures as f64);
+        table.add(&format!("{name}: guarantee violations"), failures as f64);
     }
     let cluster = Cluster::start(&Network::Loopback, nodes, &[]);
     let report = bench(&cluster, "idle -n 6000 --dials 64 --hold 1s");
@@ -149,14 +149,14 @@ fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, roun
         doors.write().unwrap().remove(victim);
     }
     let world = World::new(doors, Plan::new(size, &mut dice));
-    let keep = Keep::new(&world, &format!("figures-{kind:?}"), seed);
+    let keep = Keep::new(&world, &format!("benchmark-{kind:?}"), seed);
     let clients = world.run(&mut dice);
     eventually("the first acknowledgements", || (world.acked() >= 5 * WARM).then_some(()));
     let fault = world.fault(kind, vec![cluster.id(victim)], true);
     match kind {
         Kind::Stop => {
             let took = cluster.stop(victim);
-            table.add("stop: until it had ended, s", took.as_secs_f64());
+            table.add("stop: time to exit, s", took.as_secs_f64());
         }
         Kind::Pause => cluster.pause(victim),
         Kind::Cut => cluster.set_isolated(victim, true),
@@ -173,20 +173,20 @@ fn failover(table: &mut Table, network: &Network, nodes: usize, kind: Kind, roun
         _ => cluster.launch(victim),
     }
     cluster.await_serving(victim);
-    table.add(&format!("{kind:?}: until it served again, s"), start.elapsed().as_secs_f64());
+    table.add(&format!("{kind:?}: time to serve again, s"), start.elapsed().as_secs_f64());
     thread::sleep(Duration::from_secs(5));
     world.healed(fault);
     let history = world.settle(clients);
     let Gaps { p50, p99, max, .. } = gaps(&history)[0];
     for (name, gap) in [("p50", p50), ("p99", p99), ("max", max)] {
-        let name = format!("{kind:?}: longest without an acknowledgement, {name}, ms");
+        let name = format!("{kind:?}: longest acknowledgement gap, {name}, ms");
         table.add(&name, gap.as_secs_f64() * 1000.0);
     }
     let (once, twice) = failed(&history);
     table.add(&format!("{kind:?}: sends that failed once, %"), once);
     table.add(&format!("{kind:?}: sends that failed again, %"), twice);
     let found = check(&history);
-    table.add(&format!("{kind:?}: broken promises"), found.len() as f64);
+    table.add(&format!("{kind:?}: guarantee violations"), found.len() as f64);
     if !found.is_empty() {
         println!("{}", summary(&found));
         println!("history: {}", keep.save());

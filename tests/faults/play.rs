@@ -84,11 +84,11 @@ impl<'a> Keep<'a> {
         let Self { world, file, name, seed } = self;
         let file = match save(&world.history(), file) {
             Ok(()) => file.display().to_string(),
-            Err(e) => format!("not kept: {e}"),
+            Err(e) => format!("not saved: {e}"),
         };
         format!(
             "{file}\n  check again: JINDOU_HISTORY={file} cargo test --test faults replay -- \
-             --nocapture\n  play again: JINDOU_SCENARIO={name} JINDOU_SEED={seed} cargo test --test \
+             --nocapture\n  run again: JINDOU_SCENARIO={name} JINDOU_SEED={seed} cargo test --test \
              faults campaign -- --nocapture"
         )
     }
@@ -135,7 +135,7 @@ pub fn play(scenario: &Scenario, seed: u64, time: Duration) -> Result<(), String
     let _seat = Seat::take();
     with_network(|network| {
         if scenario.wire && network.wire().is_none() {
-            println!("{}: left out, it needs network namespaces (run as root)", scenario.name);
+            println!("{}: skipped, requires network namespaces (run as root)", scenario.name);
             return Ok(());
         }
         println!("{}, seed {seed}", scenario.name);
@@ -168,7 +168,7 @@ pub fn play(scenario: &Scenario, seed: u64, time: Duration) -> Result<(), String
         let history = world.settle(clients);
         for (fault, gaps) in history.faults.iter().zip(gaps(&history)) {
             let (kind, nodes) = (fault.kind, &fault.nodes);
-            println!("  {kind:?} of {nodes:?}: longest without an acknowledgement {gaps}");
+            println!("  {kind:?} of {nodes:?}: longest acknowledgement gap {gaps}");
         }
         let (attempts, pushes, reads) =
             (history.attempts.len(), history.pushes.len(), history.reads.len());

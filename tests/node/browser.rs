@@ -45,7 +45,7 @@ impl Drop for Replay {
 
 #[test]
 fn two_people_chat_through_the_demo_page() {
-    let _replay = Replay("two_people");
+    let _replay = Replay("demo_page_chat");
     let chromium = chromium();
     let program = npm("browser", &repository("tests/browser"), &PROGRAMS);
     let _alone = alone();
@@ -64,7 +64,7 @@ fn two_people_chat_through_the_demo_page() {
 /// One of three nodes is killed while the manager is open.
 #[test]
 fn operators_manage_a_cluster() {
-    let _replay = Replay("operators");
+    let _replay = Replay("manager_administers_cluster");
     let chromium = chromium();
     let program = npm("browser", &repository("tests/browser"), &PROGRAMS);
     let _alone = alone();
@@ -85,7 +85,7 @@ fn operators_manage_a_cluster() {
 
 #[test]
 fn operators_look_after_plugins() {
-    let _replay = Replay("operators_look");
+    let _replay = Replay("manager_administers_plugins");
     let chromium = chromium();
     let program = npm("browser", &repository("tests/browser"), &PROGRAMS);
     let _alone = alone();

@@ -62,7 +62,7 @@ fn one_word_closes_every_door() {
     // The token is persisted and printed only once.
     assert!(node.terminate().0.success());
     node.restart();
-    eventually("the token that was kept", || {
+    eventually("the persisted token", || {
         (call(&api, "GET /user/systemuids", &header, "").status == 200).then_some(())
     });
     assert_eq!(node.log().matches(&token).count(), 1);
@@ -79,7 +79,7 @@ fn another_user_of_the_machine_is_no_operator() {
     let status = thread::spawn(move || {
         setfsuid(other);
         if setfsuid(other) != other {
-            println!("only root can be somebody else");
+            println!("skipped: changing the user requires root");
             return 403;
         }
         http::request(&api, "POST", path, b"{}").unwrap().status

@@ -70,7 +70,7 @@ fn a_detached_node_serves_when_the_parent_comes_back_and_ends_by_stop() {
         assert!(text(&started.stdout).contains(&pid), "{started:?} of {pid}");
         let session = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
         let session = session.rsplit_once(')').unwrap().1.split_whitespace().nth(3).unwrap();
-        assert_eq!(session, pid, "it has left the session of its parent");
+        assert_eq!(session, pid, "the daemon must lead its own session");
 
         let second = node.run(&["--daemon=true"]);
         assert!(!second.status.success(), "{second:?}");
@@ -81,7 +81,7 @@ fn a_detached_node_serves_when_the_parent_comes_back_and_ends_by_stop() {
         assert!(!node.0.serves() && !node.pid_file().exists());
         assert!(log(&node.0, "focus.log").lines().last().unwrap().contains("stopped"));
     }
-    assert_eq!(node.0.log(), "", "a detached node says nothing on stdout");
+    assert_eq!(node.0.log(), "", "a daemon must not write to stdout");
 }
 
 #[test]
@@ -233,13 +233,13 @@ fn each_severity_has_its_file_of_json_lines() {
             assert_eq!(line["level"], level.strip_suffix(".log").unwrap());
         }
     }
-    assert_eq!(log(&node, "error.log"), "", "a stop is no error");
+    assert_eq!(log(&node, "error.log"), "", "a clean stop must not log errors");
     let warnings = log(&node, "warn.log");
     assert!(!warnings.contains("none.yaml"), "it may be missing: {warnings}");
     for wanted in ["WK_MODEE is ignored, did you mean WK_MODE?", "tokenAuthOn is false"] {
         assert!(warnings.contains(wanted), "{wanted}: {warnings}");
     }
-    assert_eq!(log(&node, "info.log"), log(&node, "focus.log"), "the level leaves out the rest");
+    assert_eq!(log(&node, "info.log"), log(&node, "focus.log"), "the log level must filter all other lines");
     assert_eq!(node.log(), "", "--noStdout");
 
     node.set("WK_LOGGER_LEVEL", "2");
@@ -274,7 +274,7 @@ fn a_log_that_nobody_reads_holds_nobody_up() {
         metrics.lines().find_map(|line| line.strip_prefix("jindou_log_lines_dropped_total "));
     assert!(count.unwrap().parse::<f64>().unwrap() > 0.0);
     let kept = log(&node, "info.log").lines().filter(|l| l.contains("HTTP connection")).count();
-    assert!(kept > LINES / 2, "the files have what stdout lacks: {kept}");
+    assert!(kept > LINES / 2, "log files must keep lines dropped from stdout: {kept}");
     drop(unread);
     let (status, _) = node.terminate();
     assert!(status.success(), "{status}");
@@ -285,7 +285,7 @@ fn the_steps_of_a_message_stand_in_trace_log_without_its_content() {
     let mut node = Node::start_with(&[("WK_LOGGER_TRACEON", "true")]);
     let mut ann = Client::connect(&node, "ann", Transport::Tcp);
     let mut bob = Client::connect(&node, "bob", Transport::Tcp);
-    let ack = ann.deliver(&Channel::person("bob"), "no-1", b"nobody's business");
+    let ack = ann.deliver(&Channel::person("bob"), "no-1", b"private business");
     bob.receive();
     // The PONG confirms that the earlier RECVACK was processed.
     bob.ping();

@@ -47,7 +47,7 @@ fn each_device_gets_every_command_once_from_any_of_three_nodes() {
     command(&nodes, 0, two);
     assert_eq!(client.receive().payload, b"two");
     // The RECVACK may still be in flight.
-    eventually("the phone has got it", || fetch(&nodes, 2, phone).is_empty().then_some(()));
+    eventually("the phone's cursor to advance", || fetch(&nodes, 2, phone).is_empty().then_some(()));
 
     nodes.restart(0, Duration::ZERO);
     command(&nodes, 1, three);
@@ -55,7 +55,7 @@ fn each_device_gets_every_command_once_from_any_of_three_nodes() {
     take(&nodes, 1, desktop);
     for node in 0..3 {
         assert_eq!(fetch(&nodes, node, desktop), [""; 0]);
-        assert_eq!(fetch(&nodes, node, None), [""; 0], "any device counts for who names none");
-        assert_eq!(fetch(&nodes, node, Some("new")), [""; 0], "what is over rings nowhere");
+        assert_eq!(fetch(&nodes, node, None), [""; 0], "any device's ack advances the user cursor");
+        assert_eq!(fetch(&nodes, node, Some("new")), [""; 0], "a new device skips acknowledged commands");
     }
 }

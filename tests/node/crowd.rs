@@ -187,7 +187,7 @@ fn people_who_chat_are_served_beside_everything_at_once() {
         chat(&mut pairs, time)
     });
     println!(
-        "median and 99th percentile of {PAIRS} pairs: alone {before:?}, beside the crowd {during:?}"
+        "p50 and p99 of {PAIRS} pairs: baseline {before:?}, under abuse {during:?}"
     );
     println!("{SILENT} silent, {SLOW} slow, {counts:?}");
     let Counts { guesses, bodies, slow_reads } = counts;

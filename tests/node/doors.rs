@@ -27,7 +27,7 @@ const WEB: u8 = 1;
 const MASTER: u8 = 1;
 
 fn refusal(node: &Node, login: &Login) -> Refusal {
-    Client::login(node, login).err().expect("a refusal")
+    Client::login(node, login).err().expect("a rejection")
 }
 
 /// v2.2.5 sends nothing for six seconds.
@@ -156,7 +156,7 @@ fn clients_that_use_up_the_descriptors_cost_nobody_a_message() {
         back_end.write_all(request.as_bytes()).unwrap();
         let status =
             answers.find(|line| line.as_ref().is_ok_and(|line| line.contains("HTTP/1.1 ")));
-        let status = status.unwrap_or_else(|| panic!("no answer after {n} messages")).unwrap();
+        let status = status.unwrap_or_else(|| panic!("no response after {n} messages")).unwrap();
         assert!(status.contains(" 200 "), "{status} after {n} messages");
     };
     // Ensure that the backend connection is accepted before the descriptors run out.
@@ -165,7 +165,7 @@ fn clients_that_use_up_the_descriptors_cost_nobody_a_message() {
         [node.tcp(), node.ws(), node.api_address(), node.manager(), node.demo(), node.cluster()];
     let dial = |n: usize| TcpStream::connect(&doors[n % doors.len()]).unwrap();
     let idle: Vec<_> = (0..IDLE_COUNT).map(dial).collect();
-    eventually("the refusal in the log", || {
+    eventually("the rejection in the log", || {
         node.log().contains("this process may open 300 files and keeps").then_some(())
     });
     (1..SEND_COUNT).for_each(send);
@@ -199,7 +199,7 @@ fn each_of_10_000_good_connects_is_answered() {
             });
         }
     });
-    assert_eq!(lost.load(Ordering::Relaxed), 0, "CONNECTs of {COUNT} were not answered");
+    assert_eq!(lost.load(Ordering::Relaxed), 0, "failed CONNECTs out of {COUNT}");
 }
 
 /// v2.2.5 reports healthy before its slots accept writes.

@@ -17,7 +17,7 @@ use jindou_history::assert_holds;
 #[test]
 fn g1_to_g7_hold_over_kills_at_random_moments() {
     let _alone = alone();
-    let dice = Dice::new("durability::g1_to_g7_hold_over_kills_at_random_moments");
+    let dice = Dice::new("durability::crash_recovery::g1_to_g7_survive_random_kills");
     let rounds = variable("JINDOU_ROUNDS").unwrap_or(5);
     survive(dice, Node::start(), rounds, |_| {});
 }
@@ -27,7 +27,7 @@ fn g1_to_g7_hold_over_kills_at_random_moments() {
 fn g1_to_g7_hold_over_kills_on_a_disk_that_loses_what_was_not_fsynced() {
     let _alone = alone();
     let dice =
-        Dice::new("durability::g1_to_g7_hold_over_kills_on_a_disk_that_loses_what_was_not_fsynced");
+        Dice::new("durability::crash_recovery::g1_to_g7_survive_power_failures");
     let rounds = variable("JINDOU_ROUNDS").unwrap_or(5);
     let mut node = Node::prepare(&[]);
     let (data, shadow) = (node.data(), node.folder().join("shadow"));
@@ -51,7 +51,7 @@ fn g1_to_g7_hold_over_kills_on_a_disk_that_loses_what_was_not_fsynced() {
 fn g1_a_graceful_stop_under_load_loses_nothing_and_ends_within_10_s() {
     let _alone = alone();
     let mut dice =
-        Dice::new("durability::g1_a_graceful_stop_under_load_loses_nothing_and_ends_within_10_s");
+        Dice::new("durability::crash_recovery::g1_graceful_stop_is_lossless_and_timely");
     let node = Arc::new(RwLock::new(Node::start()));
     let doors = [Transport::Tcp, Transport::Ws, Transport::Json].map(Door::Client);
     let world = World::new(Arc::clone(&node), &[&doors[..], &[Door::Http]].concat());

@@ -63,9 +63,9 @@ fn g1_nothing_is_acknowledged_while_fsync_is_held_back() {
     for client in clients.iter_mut().chain([&mut reader]) {
         // PING still works, because no shard thread blocks on the disk.
         client.ping();
-        assert_eq!(client.rest(), [], "{} was told of what is not on the disk", client.uid());
+        assert_eq!(client.rest(), [], "{} received an event before fsync", client.uid());
     }
-    assert!(answers.try_recv().is_err(), "an HTTP call was answered before the disk");
+    assert!(answers.try_recv().is_err(), "an HTTP request completed before fsync");
 
     fs::remove_file(&hold).unwrap();
     for (client, client_seq) in clients.iter_mut().zip(sent) {

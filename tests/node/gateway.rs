@@ -40,7 +40,7 @@ impl Gateway {
             apt_install(&["nginx", "libnginx-mod-stream"]);
         }
         let Some(version) = version() else {
-            println!("left out: there is no nginx, and it can't be installed");
+            println!("skipped: nginx is missing and cannot be installed");
             return None;
         };
         let ports = Ports::reserve();
@@ -188,7 +188,7 @@ fn the_gateway_serves_each_port_and_names_its_clients() {
     let group = json!({"channel_id": "g", "channel_type": 2, "subscribers": [payload]}).to_string();
     let reply = http::request(&gateway.api(), "POST", "/channel", group.as_bytes()).unwrap();
     assert_eq!(reply.status, 400, "{}", reply.text());
-    assert!(reply.json()["msg"].is_string(), "the node has answered itself");
+    assert!(reply.json()["msg"].is_string(), "the response must come from the node");
     // Browsers are redirected to the demo page.
     let login = http::request(&gateway.demo(), "GET", "/login", b"").unwrap();
     assert_eq!(login.status, 301, "{}", login.text());

@@ -59,7 +59,7 @@ fn a_back_end_lets_pass_changes_and_refuses_what_clients_send() {
         assert_eq!(eve.receive().payload, b"hello");
         assert_eq!(eve.receive().payload, b"****");
     }
-    node.api().send("ann", &group, "by a back end", b"spam");
+    node.api().send("ann", &group, "by a backend", b"spam");
     assert_eq!(eve.receive().payload, b"spam");
     let call = receiver.calls().follow(PATIENCE, |call| Some(call.clone())).unwrap();
     assert_eq!((&*call.event, &*words(&call.body[0])), ("msg.beforeSend", "hello"));

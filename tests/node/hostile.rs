@@ -102,7 +102,7 @@ fn head(kind: u8, mut size: u32) -> Vec<u8> {
 
 #[test]
 fn g17_garbage_on_every_port_harms_only_its_sender() {
-    let mut dice = Dice::new("hostile::g17_garbage_on_every_port_harms_only_its_sender");
+    let mut dice = Dice::new("security::hostile_input::g17_garbage_affects_only_its_sender");
     let mut node = Node::start();
     let mut pair = Pair::new(&node);
     let mut addresses = vec![node.tcp(), node.ws(), node.api_address(), node.manager()];
@@ -310,7 +310,7 @@ fn g18_a_slow_reader_costs_only_its_own_connection() {
         }
         sent += 64 * payload.len();
         pair.chat();
-        assert!(sent < BYTES_MAX, "{sent} bytes wait for a reader that does not read");
+        assert!(sent < BYTES_MAX, "the slow reader is still connected after {sent} bytes");
     }
     println!("closed after {} MiB", sent >> 20);
     pair.end(&mut node);

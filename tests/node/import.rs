@@ -172,7 +172,7 @@ fn answer(target: &str, body: &Value) -> Value {
         list if list.ends_with("/subscribers") && list.contains("g%20") => json!(["u2", "u3"]),
         list if list.ends_with("/denylist") && list.contains("u4/1") => json!(["u5"]),
         list if list.starts_with("/cluster/channels/") => Value::Null,
-        other => panic!("nobody asks v2 for {other}"),
+        other => panic!("unexpected request: {other}"),
     }
 }
 
@@ -213,7 +213,7 @@ fn an_import_that_was_killed_goes_on_and_ends_with_the_same_on_both_sides() {
     node.kill();
     node.restart();
 
-    for round in ["goes on", "changes nothing"] {
+    for round in ["resume", "repeat"] {
         let done = source.import(&node, 30).output().unwrap();
         let told = String::from_utf8(done.stdout).unwrap();
         let errors = String::from_utf8(done.stderr).unwrap();
@@ -243,7 +243,7 @@ fn an_import_that_was_killed_goes_on_and_ends_with_the_same_on_both_sides() {
     let info = api.get("/cluster/channels?channel_id=g%202&channel_type=2");
     assert_eq!(info["data"][0]["ban"], 1);
     let rows = api.post("/migrate/conversations/read", &json!({"uids": ["u2", "u3", "u4"]}));
-    assert_eq!(rows.as_array().unwrap().len(), 2, "members get no conversation by themselves");
+    assert_eq!(rows.as_array().unwrap().len(), 2, "importing members must not create conversations");
 
     // Imported tokens authenticate, and seqs continue after the imported messages.
     let login = Login::new("u2", Transport::Tcp).token("t2").device("d", 0);

@@ -20,7 +20,7 @@ pub(super) fn program(size: usize) -> Vec<u8> {
     let program = std::env::current_exe().unwrap();
     let script = format!(
         "#!/bin/sh\n(while :; do echo tick; sleep 1; done) &\nJINDOU_TEST_PLUGIN=$2 exec {} \
-         --exact plugins::the_plugin_of_these_tests --nocapture\n",
+         --exact integrations::plugins::test_plugin_main --nocapture\n",
         program.display()
     );
     let mut file = script.into_bytes();
@@ -80,7 +80,7 @@ fn a_plugin_goes_to_all_nodes_at_once() {
     );
     for (node, before) in nodes.iter().zip(before) {
         let grown = peak_memory(&node) - before;
-        assert!(grown < SIZE, "the file was in memory: {grown} bytes more");
+        assert!(grown < SIZE, "the upload was buffered: memory grew by {grown} bytes");
         wait_for(&node, "the plugin", |plugin| plugin["no"] == "wk.test" && plugin["status"] == 1);
         assert_eq!(fs::read(node.data().join("plugins/test.wkp")).unwrap(), file);
     }
@@ -135,12 +135,12 @@ fn a_plugin_that_fails_tells_why_and_since_when_it_runs() {
     fs::write(folder.join("bad.wkp"), "#!/bin/sh\necho 'no key' >&2\nexit 3\n").unwrap();
     fs::write(folder.join("none.wkp"), "#!/no/such/program\n").unwrap();
     let bad =
-        wait_for(&node, "the end", |plugin| plugin["no"] == "bad.wkp" && plugin["restarts"] != 0);
+        wait_for(&node, "the exit", |plugin| plugin["no"] == "bad.wkp" && plugin["restarts"] != 0);
     assert_eq!(
         (&bad["status"], &bad["last_error"]),
         (&json!(3), &json!("the process has ended: exit status: 3; no key"))
     );
-    let none = wait_for(&node, "the refusal", |plugin| plugin["no"] == "none.wkp");
+    let none = wait_for(&node, "the start failure", |plugin| plugin["no"] == "none.wkp");
     assert!(none["last_error"].as_str().unwrap().starts_with("it cannot be started: "), "{none}");
     node.api().post("/plugin/uninstall", &json!({"plugin_no": "none.wkp"}));
     assert!(!folder.join("none.wkp").exists());

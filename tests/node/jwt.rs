@@ -168,7 +168,7 @@ fn log_in(node: &Node, transport: Transport, uid: &str, token: &str) -> Result<C
 }
 
 fn refused(node: &Node, uid: &str, token: &str) -> Refusal {
-    log_in(node, Transport::Tcp, uid, token).err().expect("a refusal")
+    log_in(node, Transport::Tcp, uid, token).err().expect("a rejection")
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn clients_log_in_by_the_keys_of_a_server_that_changes_them_and_goes_away() {
     let good = first.sign(&claims("ann", 600));
     let mut bob = {
         node.api().token("bob", "stored", 0, 0);
-        log_in(&node, Transport::Ws, "bob", "stored").expect("a stored token is good beside it")
+        log_in(&node, Transport::Ws, "bob", "stored").expect("stored tokens remain valid")
     };
     for (number, transport) in Transport::ALL.into_iter().enumerate() {
         let mut ann = log_in(&node, transport, "ann", &good).expect("a good token");
@@ -206,13 +206,13 @@ fn clients_log_in_by_the_keys_of_a_server_that_changes_them_and_goes_away() {
         ("another user", "bob", good.clone()),
         ("the super user", "____manager", first.sign(&claims("____manager", 600))),
         ("expired", "ann", first.sign(&claims("ann", -LEEWAY - 1))),
-        ("without an end", "ann", first.sign(&json!({"sub": "ann"}))),
+        ("without expiry", "ann", first.sign(&json!({"sub": "ann"}))),
         ("of another issuer", "ann", first.sign(&other_issuer)),
         ("of another key", "ann", stranger.sign(&claims("ann", 600))),
         ("unsigned", "ann", unsigned),
         ("with the public key as a secret", "ann", by_public_key.sign(&claims("ann", 600))),
         ("of another algorithm", "ann", first.sign_as("RS256", &claims("ann", 600))),
-        ("cut short", "ann", good[..good.len() - 2].to_owned()),
+        ("truncated", "ann", good[..good.len() - 2].to_owned()),
         ("none", "ann", String::new()),
     ] {
         assert_eq!(refused(&node, uid, &token), REFUSED, "{what}");
@@ -236,7 +236,7 @@ fn clients_log_in_by_the_keys_of_a_server_that_changes_them_and_goes_away() {
     }
     assert_eq!(server.asked.load(Ordering::Relaxed), asked + 1);
     server.set(None);
-    log_in(&node, Transport::Json, "ann", &next).expect("the keys that were read last");
+    log_in(&node, Transport::Json, "ann", &next).expect("cached keys remain valid");
 }
 
 #[test]
@@ -256,7 +256,7 @@ fn a_session_ends_with_its_token_unless_a_new_one_was_shown() {
     ann.closed();
     let eve = eve.as_mut().unwrap();
     eve.closed();
-    assert_eq!(eve.rest(), [], "without a DISCONNECT it comes again by itself");
+    assert_eq!(eve.rest(), [], "a DISCONNECT would prevent automatic reconnection");
     again.ping();
 
     // Rotate the key in the file, then corrupt the file.

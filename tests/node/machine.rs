@@ -64,7 +64,7 @@ fn allow_sockets(families: &[i32]) {
     filter_calls(&mut filter);
 }
 
-#[expect(unsafe_code, reason = "a filter for system calls")]
+#[expect(unsafe_code, reason = "installs a seccomp filter")]
 fn filter_calls(filter: &mut [sock_filter]) {
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     // SAFETY: the program and its filter outlive the calls.
@@ -88,7 +88,7 @@ fn becomes_a_node_with_little_memory() {
 #[test]
 fn little_memory_for_rings() {
     if probe(DriverChoice::Auto, 1).unwrap().kind == DriverKind::Epoll {
-        return println!("no io_uring here");
+        return println!("skipped: io_uring is unavailable");
     }
     for (entry_count, says) in [
         ("1000", "sockets by io_uring, with small rings"),
@@ -96,7 +96,7 @@ fn little_memory_for_rings() {
     ] {
         let mut node = Node::prepare(&[("WK_DRIVER", "auto")]);
         let mut test = Command::new(std::env::current_exe().unwrap());
-        test.args(["--exact", "machine::becomes_a_node_with_little_memory", "--nocapture"]);
+        test.args(["--exact", "operations::os_restrictions::exec_node_with_ring_limit", "--nocapture"]);
         test.env(ENTRIES, entry_count);
         node.launch_by(test);
         node.wait_ready();
@@ -133,7 +133,7 @@ fn the_unit_allows_the_sockets_that_a_node_needs() {
 #[test]
 fn a_node_with_a_part_of_the_machine_binds_no_shard_unless_told() {
     if allowed_cpus().unwrap().len() < 2 {
-        return println!("one CPU only");
+        return println!("skipped: only one CPU");
     }
     let cpus_of = |pinning| {
         let node = Node::start_with(&[("WK_SHARDS", "1"), ("WK_PINNING", pinning)]);

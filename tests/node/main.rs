@@ -8,7 +8,7 @@
     clippy::cast_possible_truncation,
     clippy::wildcard_enum_match_arm,
     unreachable_pub,
-    reason = "a test stops at the first surprise"
+    reason = "tests panic on unexpected results"
 )]
 
 mod backpressure;

@@ -77,7 +77,7 @@ fn many_conversations_of_a_user() {
             api.send(&peer(n), &Channel::person(UID), number, b"hello");
         }
     }
-    println!("and answered {:?}", begun.elapsed());
+    println!("replies written after {:?}", begun.elapsed());
     let whole: BTreeMap<_, _> = (0..count)
         .map(|n| (peer(n), if answers(n) { (3, 2, vec![3, 2, 1]) } else { (1, 0, vec![1]) }))
         .collect();
@@ -85,10 +85,10 @@ fn many_conversations_of_a_user() {
         (0..count).filter(|n| answers(*n)).map(|n| (peer(n), (3, 2, vec![3, 2]))).collect();
     let all = sync(&api, json!({"msg_count": 20}));
     assert_eq!(all.len(), count);
-    assert!(seen(&all) == whole, "some conversation is not as it was written");
+    assert!(seen(&all) == whole, "a conversation differs from the messages sent");
     for mode in [json!({"only_unread": 1, "msg_count": 20}), json!({"version": 1, "msg_count": 20})]
     {
-        assert!(seen(&sync(&api, mode)) == unread, "others than the unread ones");
+        assert!(seen(&sync(&api, mode)) == unread, "expected exactly the unread conversations");
     }
     // A caught-up client gets only new messages.
     let known = all
@@ -214,6 +214,6 @@ fn check_memory(node: &Node) {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
     let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
     let peak = line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() / 1024;
-    println!("{peak} MiB at most");
+    println!("peak memory {peak} MiB");
     assert!(peak <= MEMORY_MAX, "the node took {peak} MiB");
 }

@@ -15,7 +15,7 @@ const NO_DEBIAN: i32 = 77;
 fn the_debian_package_is_installed_upgraded_and_removed() {
     let has_tool = Command::new("mmdebstrap").arg("--version").output().is_ok();
     if !has_tool && !apt_install(&["mmdebstrap", "gpg"]) {
-        println!("left out: it needs mmdebstrap, which makes a clean Debian");
+        println!("skipped: mmdebstrap is required");
         return;
     }
 
@@ -32,7 +32,7 @@ fn the_debian_package_is_installed_upgraded_and_removed() {
     install.arg("-B").arg(repository("tests/guide/install.py")).arg(packages);
     let ended = install.arg(ports.first().to_string()).status().unwrap();
     if ended.code() == Some(NO_DEBIAN) {
-        println!("left out: this machine makes no clean Debian");
+        println!("skipped: cannot bootstrap Debian on this machine");
         return;
     }
     assert!(ended.success(), "{install:?} ended with {ended}");

@@ -16,7 +16,7 @@ fn answer(listener: &TcpListener, answer: &Value) -> (String, String) {
     let mut reader = BufReader::new(&socket);
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
-        assert_ne!(reader.read_until(b'\n', &mut head).unwrap(), 0, "no whole question");
+        assert_ne!(reader.read_until(b'\n', &mut head).unwrap(), 0, "incomplete request");
     }
     let head = String::from_utf8(head).unwrap().to_lowercase();
     let size = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();

@@ -45,7 +45,7 @@ fn install_with(node: &Node, methods: &str) -> PathBuf {
     let program = std::env::current_exe().unwrap();
     let script = format!(
         "#!/bin/sh\nJINDOU_TEST_METHODS={methods} JINDOU_TEST_PLUGIN=$2 exec {} --exact \
-         plugins::the_plugin_of_these_tests --nocapture\n",
+         integrations::plugins::test_plugin_main --nocapture\n",
         program.display()
     );
     let path = node.data().join("plugins/test.wkp");

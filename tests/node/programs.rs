@@ -88,7 +88,7 @@ pub fn converse(node: &mut Node, program: &mut Command, steps: usize, patience: 
             Err(mpsc::RecvTimeoutError::Disconnected) => break,
             Err(mpsc::RecvTimeoutError::Timeout) => {
                 let _ = child.kill();
-                panic!("not done after {patience:?}; {held:?}");
+                panic!("timed out after {patience:?}; {held:?}");
             }
         }
         answers.write_all(b"done\n").unwrap();

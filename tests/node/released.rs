@@ -141,7 +141,7 @@ fn what_a_released_build_stored_opens_whole() {
     let text = page["messages"][0]["stream_data"].as_str().unwrap_or_default();
     assert_eq!(BASE64_STANDARD.decode(text).unwrap(), WORDS.concat().into_bytes(), "{page}");
     let told = receiver.calls().follow(PATIENCE, |call| call.text.contains("no-1\"").then_some(()));
-    assert!(told.is_some(), "the webhook that waited was forgotten");
+    assert!(told.is_some(), "the pending webhook event was lost");
     // New writes still work.
     api.send("ann", &Channel::group("club"), "after", b"after");
     assert_eq!(payloads(&Channel::group("club"), "bob").last().unwrap(), b"after");
@@ -163,6 +163,6 @@ fn message_ids_rise_after_the_upgrade_of_a_node_without_a_clock() {
         node.wait_ready();
         let id = node.api().send("ann", &Channel::person("bob"), "after", b"after");
         let id_time = MESSAGE_EPOCH + Duration::from_millis(u64::try_from(id >> 22).unwrap());
-        assert!(id_time > clock_of_then.max(MESSAGE_EPOCH), "{id} is of {id_time:?}");
+        assert!(id_time > clock_of_then.max(MESSAGE_EPOCH), "{id} has timestamp {id_time:?}");
     }
 }

@@ -236,7 +236,7 @@ fn a_large_call_is_answered_as_a_small_one_is() {
     let mut clients = online.map(|uid| Client::connect(&node, uid, Transport::Tcp));
     let found = api.post("/user/onlinestatus", &json!(uids));
     let found = found.as_array().unwrap().iter().map(|one| one["uid"].as_str().unwrap());
-    assert_eq!(found.collect::<Vec<_>>(), [online[1], online[0]], "in the order of the question");
+    assert_eq!(found.collect::<Vec<_>>(), [online[1], online[0]], "results must follow the request order");
     api.send("member-number-0", &group, "first", b"hello");
     for client in &mut clients {
         assert_eq!(client.receive().payload, b"hello");
@@ -467,7 +467,7 @@ fn g17_hostile_bodies_and_queries_on_every_route() {
     assert!(faults.iter().all(BTreeMap::is_empty), "{faults:#?}");
     assert_eq!(node.pid(), pid);
     assert!(!node.log().contains("panicked"), "a thread panicked");
-    eventually("it serves", || node.serves().then_some(()));
+    eventually("the node to serve", || node.serves().then_some(()));
     ann.deliver(&Channel::person("bob"), "after", b"after");
     let seqs: Vec<u32> =
         node.api().history("ann", &Channel::person("bob")).iter().map(|m| m.seq).collect();
@@ -526,7 +526,7 @@ fn a_login_outlives_the_process_that_gave_it() {
     node.wait_ready();
     assert_eq!(get(&node, &token), 200);
     let other = Node::start();
-    assert_eq!(get(&other, &token), 401, "another cluster has drawn another key");
+    assert_eq!(get(&other, &token), 401, "another cluster must have a different key");
     let reply: Value = call(&other.manager(), &token, "GET", "/varz", b"").unwrap().json();
     assert_eq!(reply["error"], "Invalid token: the token's signature is invalid");
 }
@@ -550,7 +550,7 @@ fn a_log_is_shown_without_its_contents() {
         let indexes: Vec<u64> = logs.iter().map(|log| log["index"].as_u64().unwrap()).collect();
         let last = page["last"].as_u64().unwrap();
         let expected: Vec<u64> = (0..indexes.len() as u64).map(|n| last - n).collect();
-        assert_eq!(indexes, expected, "slot {slot}: from the newest on, without a hole");
+        assert_eq!(indexes, expected, "slot {slot}: expected newest first, without gaps");
         entries += logs.iter().filter(|log| log["cmd"] == "entry").count();
         assert!(!page.to_string().contains("hush"), "{page}");
     }

@@ -32,7 +32,7 @@ fn append(api: &Api, id: &str, kind: &str, payload: &Value) -> Value {
         "channel_id": "ann", "channel_type": 1, "client_msg_no": NUMBER,
         "event_id": id, "event_type": kind, "payload": payload,
     });
-    eventually("an answer to an event", || {
+    eventually("the event to be accepted", || {
         api.try_post("/message/event", &body).ok().filter(|reply| reply.status == 200)
     })
     .json()
@@ -87,7 +87,7 @@ fn a_stream_goes_on_where_a_killed_node_has_left_it() {
     for (round, transport) in (0..).zip(TRANSPORTS) {
         let words = round * WORDS..(round + 1) * WORDS;
         let so_far = stream_text(&read(&api));
-        assert_eq!(so_far, text(0..words.start), "who comes late reads what was so far");
+        assert_eq!(so_far, text(0..words.start), "a late reader must get the text so far");
         let mut ann = Client::connect(&node, "ann", transport);
         for n in words.clone() {
             allow.send(n).unwrap();

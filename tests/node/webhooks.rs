@@ -55,13 +55,13 @@ fn number(message: &Value) -> &str {
 #[test]
 fn every_acknowledged_message_is_told_over_kills_of_node_and_receiver() {
     let dice =
-        Dice::new("webhooks::every_acknowledged_message_is_told_over_kills_of_node_and_receiver");
+        Dice::new("integrations::webhooks::events_survive_node_and_receiver_kills");
     survive(dice, 1);
 }
 
 #[test]
 fn every_acknowledged_message_is_told_over_kills_in_a_cluster() {
-    let dice = Dice::new("webhooks::every_acknowledged_message_is_told_over_kills_in_a_cluster");
+    let dice = Dice::new("integrations::webhooks::events_survive_kills_in_cluster");
     survive(dice, 3);
 }
 
@@ -137,8 +137,8 @@ fn survive(mut dice: Dice, node_count: usize) {
         (untold.is_empty() && unpushed.is_empty()).then_some(())
     });
     let (count, left) = (acked.len(), (untold.len(), unpushed.len()));
-    assert!(all.is_some(), "never told: (notify, offline) = {left:?} of {count}");
-    println!("{count} acknowledged, {told} told");
+    assert!(all.is_some(), "undelivered: (notify, offline) = {left:?} of {count}");
+    println!("{count} acknowledged, {told} delivered");
     // Delivered events leave the outbox.
     eventually("an empty outbox", || (nodes.sum("jindou_notices{") == 0).then_some(()));
 }
@@ -175,7 +175,7 @@ fn a_receiver_that_is_away_slows_nobody_and_gets_everything_when_it_is_back() {
     receiver.answer(503);
     receiver.restart();
     let refused = receiver.calls().follow(PATIENCE, |call| (call.status == 503).then_some(()));
-    assert!(refused.is_some(), "nothing was tried again");
+    assert!(refused.is_some(), "no request was retried");
     receiver.answer(200);
     let mut seqs: Vec<u64> = Vec::new();
     let last = receiver.calls().follow(PATIENCE, |call| {
@@ -262,7 +262,7 @@ fn any_status_of_success_is_an_answer() {
         None::<()>
     });
     // A stalled machine can time out the requests in flight.
-    assert!(again.len() <= CALLS, "told twice: {again:?}");
+    assert!(again.len() <= CALLS, "delivered twice: {again:?}");
 }
 
 #[test]
@@ -298,7 +298,7 @@ fn a_receiver_of_grpc_is_told_instead_and_again_what_it_has_not_taken() {
         }
         (seqs.len() == 51 && pushed.len() == 51).then_some(())
     });
-    assert!(all.is_some(), "{} messages told, {} pushed", seqs.len(), pushed.len());
+    assert!(all.is_some(), "{} notify and {} offline events delivered", seqs.len(), pushed.len());
     assert_eq!(large.unwrap(), payload);
     assert_eq!(grpc.outcomes_left(), 0);
     assert!(nodes.sum("jindou_webhook_failures_total") >= 4);

@@ -338,7 +338,7 @@ impl<'a> Write<'a> {
                 Some((at, Event::Ack(ack))) => {
                     let found = flying.iter().position(|(seq, _, _)| *seq == ack.client_seq);
                     let found = found
-                        .unwrap_or_else(|| panic!("{}: SENDACK of nothing: {ack:?}", self.uid));
+                        .unwrap_or_else(|| panic!("{}: unexpected SENDACK: {ack:?}", self.uid));
                     let Some((_, _, mut attempt)) = flying.remove(found) else {
                         return;
                     };
@@ -357,7 +357,7 @@ impl<'a> Write<'a> {
                 }
                 Some((_, Event::Closed)) => break,
                 Some((_, other)) => panic!("{}: {other:?}", self.uid),
-                None => panic!("{}: a SEND was not answered in {PATIENCE:?}", self.uid),
+                None => panic!("{}: no SENDACK within {PATIENCE:?}", self.uid),
             }
         }
         for (_, wish, attempt) in flying {

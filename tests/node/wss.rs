@@ -176,7 +176,7 @@ fn a_certificate_is_read_again_and_a_bad_one_is_refused() {
 
     fs::write(files.path("node.key"), "no key").unwrap();
     node.signal(Signal::SIGHUP);
-    eventually("the refusal", || node.log().contains("the certificate in use stays").then_some(()));
+    eventually("the reload error", || node.log().contains("the certificate in use stays").then_some(()));
     assert_eq!(files.shown(&node).1, second);
     let (status, _) = node.terminate();
     assert!(status.success());
@@ -199,7 +199,7 @@ fn who_is_hostile_before_a_handshake_is_over_harms_nobody() {
     let mut node = files.node(&[]);
     node.launch();
     node.wait_ready();
-    let mut dice = Dice::new("wss::who_is_hostile_before_a_handshake_is_over_harms_nobody");
+    let mut dice = Dice::new("security::tls::hostile_handshakes_are_isolated");
     let mut ann = Client::connect(&node, "ann", Transport::Tcp);
     let mut bob = Client::connect(&node, "bob", Transport::Ws);
     let mut count = 0;

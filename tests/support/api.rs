@@ -110,7 +110,7 @@ impl Api {
             });
             let page = self.ask("/channel/messagesync", &body)?;
             let messages = page["messages"].as_array();
-            let messages = messages.ok_or_else(|| io::Error::other(format!("strange {page}")))?;
+            let messages = messages.ok_or_else(|| io::Error::other(format!("malformed page: {page}")))?;
             out.extend(messages.iter().map(Stored::read));
             match messages.last() {
                 Some(last) if messages.len() == PAGE => start = Stored::read(last).seq + 1,

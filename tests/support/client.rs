@@ -425,7 +425,7 @@ impl Client {
         loop {
             let left = end.saturating_duration_since(Instant::now());
             let Ok((at, event)) = self.events.recv_timeout(left) else {
-                panic!("{uid}: no {what} came; there were {:?}", self.passed);
+                panic!("{uid}: timed out waiting for {what}; received {:?}", self.passed);
             };
             if let Some(found) = wanted(&event) {
                 return found;

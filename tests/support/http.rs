@@ -59,7 +59,7 @@ pub fn exchange(patience: Duration, address: &str, bytes: &[u8]) -> io::Result<R
     let mut raw = Vec::new();
     socket.read_to_end(&mut raw)?;
     parse(&raw).ok_or_else(|| {
-        let text = format!("no whole answer: {:?}", String::from_utf8_lossy(&raw));
+        let text = format!("incomplete response: {:?}", String::from_utf8_lossy(&raw));
         io::Error::new(io::ErrorKind::UnexpectedEof, text)
     })
 }

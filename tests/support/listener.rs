@@ -123,7 +123,7 @@ impl Listener {
                 data: serde_json::from_slice(f.data).map_err(|e| e.to_string())?,
             },
             Frame::Disconnect(f) => Event::Disconnect { reason: f.reason, text: f.text.to_owned() },
-            other => return Err(format!("{other:?} of a server")),
+            other => return Err(format!("unexpected frame from the server: {other:?}")),
         })
     }
 
@@ -150,7 +150,7 @@ impl Listener {
     }
 
     fn object(&mut self, value: &Value) -> Result<(), String> {
-        let strange = || format!("strange object {value}");
+        let strange = || format!("malformed object: {value}");
         let number = |v: &Value| v.as_u64().and_then(|n| u32::try_from(n).ok()).ok_or_else(strange);
         let id = |v: &Value| v.as_str().and_then(|id| id.parse().ok()).ok_or_else(strange);
         let reason = |v: &Value| v.as_u64().and_then(|n| u8::try_from(n).ok()).ok_or_else(strange);

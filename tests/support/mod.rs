@@ -134,7 +134,7 @@ pub fn eventually_within<T>(
         if let Some(found) = probe() {
             return found;
         }
-        assert!(Instant::now() < end, "{what} did not happen in {patience:?}");
+        assert!(Instant::now() < end, "timed out after {patience:?} waiting for: {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

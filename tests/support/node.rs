@@ -147,7 +147,7 @@ impl Node {
 
     /// Assigns new addresses to a stopped node, as if its data had moved to another machine.
     pub fn move_away(&mut self) {
-        assert!(self.child.is_none(), "the node runs");
+        assert!(self.child.is_none(), "the node is running");
         self.place = Place::Loopback(Ports::reserve());
         self.set_addresses();
         self.set_reachable();
@@ -249,7 +249,7 @@ impl Node {
 
     /// Starts the process with a modified command.
     pub fn launch_as(&mut self, change: impl FnOnce(&mut Command)) {
-        assert!(self.child.is_none(), "the node runs already");
+        assert!(self.child.is_none(), "the node is already running");
         let mut command = self.command();
         change(&mut command);
         self.child = Some(self.place.spawn(command).unwrap());
@@ -304,7 +304,7 @@ impl Node {
 
     /// Deletes a stopped node's data directory.
     pub fn wipe(&mut self) {
-        assert!(self.child.is_none(), "the node runs");
+        assert!(self.child.is_none(), "the node is running");
         fs::remove_dir_all(self.data()).unwrap();
     }
 
@@ -317,7 +317,7 @@ impl Node {
                 return start.elapsed();
             }
             if let Some(status) = self.child.as_mut().unwrap().try_wait().unwrap() {
-                panic!("the node ended with {status} instead of serving");
+                panic!("the node exited with {status} during startup");
             }
             assert!(start.elapsed() < START_MAX, "not serving after {START_MAX:?}");
             std::thread::sleep(Duration::from_millis(5));
@@ -339,7 +339,7 @@ impl Node {
     /// Waits for the process to exit.
     pub fn ended(&mut self) -> ExitStatus {
         let mut child = self.child.take().unwrap();
-        eventually("the end of the process", || child.try_wait().unwrap())
+        eventually("process exit", || child.try_wait().unwrap())
     }
 
     /// Sends SIGTERM and waits. Returns the exit status and the time taken.
@@ -355,7 +355,7 @@ impl Node {
             if start.elapsed() > START_MAX {
                 child.kill().unwrap();
                 child.wait().unwrap();
-                panic!("the node still ran {START_MAX:?} after SIGTERM");
+                panic!("the node was still running {START_MAX:?} after SIGTERM");
             }
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -379,7 +379,7 @@ impl Drop for Node {
             // openraft's output would drown out the node's own.
             let lines: Vec<_> = log.lines().filter(|line| !line.contains("【openraft")).collect();
             let last = lines.get(lines.len().saturating_sub(20)..).unwrap_or_default();
-            eprintln!("last words of the node at {:?}:\n  {}", self.place, last.join("\n  "));
+            eprintln!("last log lines of the node at {:?}:\n  {}", self.place, last.join("\n  "));
             self.kept = true;
         }
         if let Some(folder) = self.folder.take().filter(|_| self.kept) {

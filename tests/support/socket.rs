@@ -184,7 +184,7 @@ impl Reader {
             let payload = payload.to_vec();
             self.rest.drain(..start + size);
             if !header.is_final || header.mask.is_some() {
-                return Err(io::Error::other("a fragment or a masked frame of a server"));
+                return Err(io::Error::other("the server sent a fragmented or masked frame"));
             }
             match header.opcode {
                 OpCode::Data(Data::Binary) => return Ok(Some(Piece::Binary(payload))),

@@ -95,7 +95,7 @@ fn from_root(page: &str, link: &str) -> String {
 fn missing(target: &str, pages: &Pages) -> Option<String> {
     let (page, anchor) = target.split_once('#').unwrap_or((target, ""));
     let Some(anchors) = pages.get(page) else {
-        return Some(format!("there is no {page}"));
+        return Some(format!("{page} does not exist"));
     };
     let is_there = anchor.is_empty() || anchors.contains(anchor);
     (!is_there).then(|| format!("{page} has no heading #{anchor}"))
@@ -134,9 +134,9 @@ mod tests {
     #[test]
     fn pages_are_found_in_comments() {
         let line =
-            "/// A (docs/protocol.md#log-in), `docs/disks.md`; b.md, docs/, ARCHITECTURE.md.";
+            "/// A (docs/disks.md#file-systems), `docs/disks.md`; b.md, docs/, ARCHITECTURE.md.";
         let found: Vec<&str> = citations(line).collect();
-        assert_eq!(found, ["docs/protocol.md#log-in", "docs/disks.md", "ARCHITECTURE.md"]);
+        assert_eq!(found, ["docs/disks.md#file-systems", "docs/disks.md", "ARCHITECTURE.md"]);
     }
 
     #[test]
@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(missing("a.md", &pages), None);
         assert_eq!(missing("a.md#b", &pages), None);
         assert_eq!(missing("a.md#c", &pages).as_deref(), Some("a.md has no heading #c"));
-        assert_eq!(missing("b.md#b", &pages).as_deref(), Some("there is no b.md"));
+        assert_eq!(missing("b.md#b", &pages).as_deref(), Some("b.md does not exist"));
     }
 
     #[test]

@@ -39,7 +39,7 @@ fn tree(root: &Path, target: &str) -> Result<String> {
         .args(["--edges", "normal,build,dev", "--prefix", "none", "--format", "{p}|{l}|{f}"])
         .current_dir(root)
         .output()
-        .context("cargo tree did not run")?;
+        .context("failed to run cargo tree")?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)
 }

@@ -52,7 +52,7 @@ fn simulate(words: impl Iterator<Item = String>) -> ExitCode {
         Ok(status) if status.success() => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("cargo did not run: {error}");
+            eprintln!("failed to run cargo: {error}");
             ExitCode::FAILURE
         }
     }

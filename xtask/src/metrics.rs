@@ -26,7 +26,7 @@ fn compare(source: &str, page: &str) -> Vec<String> {
     let served = names(source.split('"'));
     let told = names(page.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
     let missing = served.difference(&told).map(|name| format!("{PAGE}: {name} is missing"));
-    let unknown = told.difference(&served).map(|name| format!("{PAGE}: there is no {name}"));
+    let unknown = told.difference(&served).map(|name| format!("{PAGE}: unknown metric {name}"));
     missing.chain(unknown).collect()
 }
 
@@ -50,7 +50,7 @@ mod tests {
         let faults = compare(source, "| `jindou_b`, `jindou_c` |");
         assert_eq!(
             faults,
-            ["docs/metrics.md: jindou_c_total is missing", "docs/metrics.md: there is no jindou_c"]
+            ["docs/metrics.md: jindou_c_total is missing", "docs/metrics.md: unknown metric jindou_c"]
         );
     }
 }

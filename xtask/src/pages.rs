@@ -10,7 +10,7 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
     let text = fs::read_to_string(root.join(page)).context(page)?;
     let mut faults: Vec<String> = files(&text)
         .filter(|file| !root.join(file).exists())
-        .map(|file| format!("{page}: there is no {file}"))
+        .map(|file| format!("{page}: {file} does not exist"))
         .collect();
     for (file, functions) in named(&text) {
         let Ok(source) = fs::read_to_string(root.join(file)) else { continue };

@@ -88,7 +88,7 @@ fn metadata() -> Result<Value> {
         .args(["metadata", "--format-version=1", "--no-deps", "--offline"])
         .current_dir(root())
         .output()
-        .context("cargo metadata did not run")?;
+        .context("failed to run cargo metadata")?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(serde_json::from_slice(&output.stdout)?)
 }
@@ -108,7 +108,7 @@ fn arrows(metadata: &Value) -> Vec<String> {
     let mut faults = Vec::new();
     for (name, package) in packages(metadata) {
         let Some(allowed) = allowed.get(name) else {
-            faults.push(format!("{name}: not in the table of arrows (xtask/src/tidy.rs)"));
+            faults.push(format!("{name}: missing from ALLOWED_DEPENDENCIES (xtask/src/tidy.rs)"));
             continue;
         };
         for to in dependencies(package) {
@@ -120,7 +120,7 @@ fn arrows(metadata: &Value) -> Vec<String> {
                 faults.push(format!("{name} must not depend on {to}: it is pure"));
             }
             if to == "openraft" && name != "jindou-cluster" {
-                faults.push(format!("{name} must not name openraft: cluster hides it"));
+                faults.push(format!("{name} must not depend on openraft: only jindou-cluster may"));
             }
         }
     }
@@ -171,7 +171,7 @@ mod tests {
     fn a_wrong_arrow_and_an_impure_dependency_are_found() {
         let metadata = serde_json::json!({"packages": [
             {"name": "jindou-core", "dependencies": [{"name": "jindou-net"}, {"name": "monoio"}]},
-            {"name": "stranger", "dependencies": []},
+            {"name": "unknown", "dependencies": []},
         ]});
         assert_eq!(arrows(&metadata).len(), 3);
     }

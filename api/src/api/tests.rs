@@ -59,7 +59,7 @@ fn a_slash_too_many_redirects() {
     assert_eq!(response.status, StatusCode::TEMPORARY_REDIRECT);
     assert_eq!(response.headers.get(LOCATION).unwrap(), "/user/token");
     let response = fixture.call("GET", "/health/?a=\u{1}\r\nx: y", "");
-    assert_eq!(response.headers.get(LOCATION), None, "nothing is smuggled into a header");
+    assert_eq!(response.headers.get(LOCATION), None, "no header injection");
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn the_manager_token_guards_everything_but_health() {
         |_, request| unreachable!("{request:?}"),
         |_, settings| settings.manager_token = "  ".to_owned(),
     );
-    assert_eq!(blank.get("/route").0, 200, "a blank token guards nothing");
+    assert_eq!(blank.get("/route").0, 200, "a blank token disables authentication");
 }
 
 #[test]

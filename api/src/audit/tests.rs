@@ -83,7 +83,7 @@ fn the_log_has_a_line_for_every_change() {
     assert_eq!(call(&fixture, "POST", "/manager/channel/blacklist_add", &body).0, 200);
     let notes = fixture.node.notes.borrow();
     assert_eq!(notes.len(), 1);
-    assert!(notes[0].ends_with(r#": channel_deny of "channel g (2)", "ann": done"#), "{notes:?}");
+    assert!(notes[0].ends_with(r#"=channel_deny target="channel g (2)" detail="ann" ok=true"#), "{notes:?}");
 }
 
 #[test]
@@ -105,5 +105,5 @@ fn users_are_counted_before_their_names_are_cut() {
     let kept = detail("subscriber_add", &join(0));
     assert!(kept.starts_with("200 users: é100, é101, ") && kept.ends_with('…'), "{kept}");
     assert_eq!(kept.chars().count(), 301);
-    assert!(detail("subscriber_add", &join(1)).starts_with("nobody but 200 users: é100, "));
+    assert!(detail("subscriber_add", &join(1)).starts_with("reset to 200 users: é100, "));
 }

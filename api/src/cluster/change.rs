@@ -113,7 +113,7 @@ async fn judge_migrate(api: &Api, call: &Call) -> Judged {
         return Err(Refusal::Rule("node offline"));
     }
     if !target.votes {
-        return Err(Refusal::Rule("migrateTo is a node that holds no slots"));
+        return Err(Refusal::Rule("migrateTo is a node that cannot hold replicas"));
     }
     if target.status == NodeStatus::Leaving {
         return Err(Refusal::Rule("migrateTo is a node that is being removed"));
@@ -136,17 +136,17 @@ async fn judge_elect(api: &Api, call: &Call) -> Judged {
     let view = view(api).await?;
     let (_, slot) = slot_of(&view, call.params.text("id"))?;
     if slot.voters.len() < 2 {
-        return Err(Refusal::Rule("the slot has one replica: no other can lead it"));
+        return Err(Refusal::Rule("cannot elect another leader: the slot has only one replica"));
     }
     let online = slot.voters.iter().filter(|voter| view.is_online(**voter)).count();
     if online <= slot.voters.len() / 2 {
-        return Err(Refusal::Rule("most replicas of the slot are offline: none can be elected"));
+        return Err(Refusal::Rule("cannot elect a leader: the slot has no quorum"));
     }
     let voters = slot.voters.iter().copied();
     let voters: Vec<NodeId> = voters.filter(|voter| !is_drained(&view, *voter)).collect();
     let to = slot.leader.and_then(|leader| next_leader(&voters, leader));
     if slot.leader.is_some() && to.is_none() {
-        return Err(Refusal::Rule("the other nodes that have the slot are drained"));
+        return Err(Refusal::Rule("all other replicas of the slot are on drained nodes"));
     }
     let (from, to) = (slot.leader.map(id), to.map(id));
     let step = json!({"what": "leader_moves", "from": from, "to": to});
@@ -204,7 +204,7 @@ async fn judge_drain(api: &Api, call: &Call) -> Judged {
     }
     // A node on an older release would transfer leadership back.
     if api.node.has_older_nodes() {
-        return Err(Refusal::Rule("this is possible when all nodes have this release"));
+        return Err(Refusal::Rule("all nodes must be upgraded to this release first"));
     }
     let led = || view.slots.iter().filter(|slot| slot.leader == Some(node));
     let takes =
@@ -253,7 +253,7 @@ async fn judge_replace(api: &Api, call: &Call) -> Judged {
     let ReplaceBody { addr } = call.read()?;
     let addr = addr.trim();
     if !is_address(addr) {
-        return Err(Refusal::Rule("addr: wanted HOST:PORT"));
+        return Err(Refusal::Rule("addr: expected HOST:PORT"));
     }
     let view = view(api).await?;
     let known = node_of(&view, call.params.text("id"))?;
@@ -272,7 +272,7 @@ pub(crate) async fn recover(api: &Api, call: &Call) -> ApiResult {
     let own = api.settings.node.0;
     if node != own {
         return Err(Refusal::Told(format!(
-            "this is node {own}: ask the node that is to go on alone"
+            "this is node {own}: send the request to the node to recover from"
         )));
     }
     let step = json!({"what": "goes_on_alone", "node": own.to_string()});

@@ -10,7 +10,7 @@ use crate::{
 /// Rejects a path with an invalid channel type.
 fn check_channel(call: &Call) -> Result<(), Refusal> {
     let kind = call.params.text("type").parse::<u8>();
-    kind.map(drop).map_err(|_| Refusal::Rule("channel_type: wanted a number from 0 to 255"))
+    kind.map(drop).map_err(|_| Refusal::Rule("channel_type: expected a number from 0 to 255"))
 }
 
 /// POST /cluster/channels/:id/:type/start and /stop. v2's stop unloads a channel until its next

@@ -89,7 +89,7 @@ pub(crate) async fn logs(api: &Api, call: &Call) -> ApiResult {
     let slot = match query.unsigned("log_type") {
         0 | OF_CLUSTER => None,
         OF_SLOT => Some(slot_of(&view, query.text("slot"))?.1.slot),
-        _ => return Err(Refusal::Rule("log_type: wanted 1 or 2")),
+        _ => return Err(Refusal::Rule("log_type: expected 1 or 2")),
     };
     let index = |name| Some(query.unsigned(name)).filter(|index| *index > 0);
     let limit = match query.unsigned("limit") {

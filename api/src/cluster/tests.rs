@@ -156,7 +156,7 @@ fn slots_are_shown_as_asked() {
     for ids in ["3", "x", "1,", "-1", "65536", "1 ", "0x1"] {
         assert_eq!(fixture.get(&format!("/cluster/slots?ids={ids}")), err("slot not found"));
     }
-    assert_eq!(fixture.get("/cluster/slots?ids=0,0,0,0"), err("more than 3 of ids in one request"));
+    assert_eq!(fixture.get("/cluster/slots?ids=0,0,0,0"), err("too many ids entries in one request (limit 3)"));
     let (_, info) = fixture.get("/cluster/info");
     assert!(
         info.contains(r#"{"id":1,"leader":1002,"term":7,"replicas":[1002,1003,1001],"learners":[1004],"changing":true}"#),
@@ -278,7 +278,7 @@ fn slots_move_to_nodes_that_can_take_them() {
         ("1", 1003, 1001, "transition between followers is not supported"),
         ("1", 1002, 77, "node not found"),
         ("1", 1002, 1005, "node offline"),
-        ("1", 1002, 1006, "migrateTo is a node that holds no slots"),
+        ("1", 1002, 1006, "migrateTo is a node that cannot hold replicas"),
         ("1", 1002, 1007, "migrateTo is a node that is being removed"),
     ] {
         assert_eq!(migrate(slot, from, to), err(text), "{slot} {from} {to}");
@@ -308,13 +308,13 @@ fn an_election_needs_most_replicas() {
     assert_eq!(changes(&fixture), [elect(1), elect(2)]);
 
     let lonely = seeing(alone());
-    let refused = err("the slot has one replica: no other can lead it");
+    let refused = err("cannot elect another leader: the slot has only one replica");
     assert_eq!(lonely.post("/cluster/slots/0/election", ""), refused);
     let mut view = three();
     view.nodes[0].online = false;
     assert_eq!(seeing(view.clone()).post("/cluster/slots/1/election", ""), fine());
     view.nodes[1].online = false;
-    let refused = err("most replicas of the slot are offline: none can be elected");
+    let refused = err("cannot elect a leader: the slot has no quorum");
     let fixture = seeing(view);
     assert_eq!(fixture.post("/cluster/slots/1/election", ""), refused);
     assert_eq!(changes(&fixture), []);
@@ -350,7 +350,7 @@ fn nodes_are_removed_kept_and_replaced() {
     let replace = |body: &str| fixture.post("/cluster/nodes/1003/replace", body);
     assert_eq!(replace(""), err("EOF"));
     for body in ["{}", r#"{"addr":"a"}"#, r#"{"addr":"a b:1"}"#] {
-        assert_eq!(replace(body), err("addr: wanted HOST:PORT"), "{body}");
+        assert_eq!(replace(body), err("addr: expected HOST:PORT"), "{body}");
     }
     let taken = err("addr is in use by node 1002");
     assert_eq!(replace(r#"{"addr":"10.0.0.2:11110"}"#), taken);
@@ -407,7 +407,7 @@ fn a_node_that_others_need_is_drained_and_not_to_be_stopped() {
         |_, request| unreachable!("{request:?}"),
         |node, _| (node.cluster, node.has_older_nodes) = (Ok(three()), true),
     );
-    let refused = err("this is possible when all nodes have this release");
+    let refused = err("all nodes must be upgraded to this release first");
     assert_eq!(older.post("/cluster/nodes/1002/drain", ""), refused);
 }
 
@@ -546,7 +546,7 @@ fn logs_are_paged_from_the_newest_and_tell_no_content() {
     for (query, text) in [
         ("", "node not found"),
         ("?node_id=7", "node not found"),
-        ("?node_id=1002&log_type=3", "log_type: wanted 1 or 2"),
+        ("log_type: expected 1 or 2", "log_type: wanted 1 or 2"),
         ("?node_id=1002&log_type=2", "slot not found"),
         ("?node_id=1002&log_type=2&slot=99", "slot not found"),
     ] {

@@ -64,7 +64,7 @@ fn a_connection_has_every_field_in_order() {
 
 #[test]
 fn connections_are_sorted_filtered_and_cut() {
-    assert_eq!(places("/connz"), [9, 1, 2], "in the order of their accept");
+    assert_eq!(places("/connz"), [9, 1, 2], "accept order");
     assert_eq!(places("/connz?sort=idDesc"), [2, 1, 9]);
     assert_eq!(places("/connz?sort=nonsense"), [9, 1, 2]);
     assert_eq!(places("/connz?sort=inMsg"), [1, 2, 9]);

@@ -276,7 +276,7 @@ fn named_channels_have_an_item_each() {
     let ids: Vec<&str> = items.iter().filter_map(|item| item["channel_id"].as_str()).collect();
     assert_eq!(ids, ["a", "none", "g", "a"]);
     assert!(text.contains(r#"{"channel_id":"none","channel_type":2,"unread":0,"timestamp":0,"last_msg_seq":0,"last_client_msg_no":"","offset_msg_seq":0,"readed_to_msg_seq":0,"version":0,"recents":[]}"#));
-    assert_eq!(items[2]["unread"], 0, "what is deleted has been read");
+    assert_eq!(items[2]["unread"], 0, "deleted messages count as read");
     assert_eq!(items[2]["recents"].as_array().unwrap().len(), 15);
     assert_eq!(items[0], items[3]);
 }
@@ -411,11 +411,11 @@ proptest! {
         expected.sort_by_key(|item| Reverse(item.2));
         prop_assert_eq!(found, expected);
         let questions = fixture.asked().len();
-        prop_assert!(questions <= 65, "one for the rows, one per slot: {}", questions);
+        prop_assert!(questions <= 65, "one request for the rows, one per Raft group: {}", questions);
     }
 
     #[test]
-    fn no_list_of_client_seqs_is_too_odd(text in "[|:a0-9x]{0,40}|.*") {
+    fn client_seq_parser_never_panics(text in "[|:a0-9x]{0,40}|.*") {
         fuzz_last_seqs(&text);
     }
 }

@@ -105,7 +105,7 @@ mod tests {
         assert!(keeps(r#"{ channel: ChannelId { id: "g", kind: 2 }, last_seq: 5, read_to: 3 }"#));
         let begins = r#"{ channel: ChannelId { id: "new", kind: 2 }, last_seq: 1, read_to: 0 }"#;
         assert!(!keeps(begins));
-        assert_eq!(total("new", 1), Some(4), "its row is on its way");
+        assert_eq!(total("new", 1), Some(4), "its row is not written yet");
         assert!(keeps(begins));
         assert_eq!(total("new", 0), Some(3), "it is not stored");
         assert!(!keeps(begins));

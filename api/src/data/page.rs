@@ -73,7 +73,7 @@ impl Gaps {
 
     /// Records a Raft group whose scan did not finish in time.
     pub(super) fn unread(&mut self, slot: SlotId) {
-        let text = format!("not read to its end in {} s", TIME_MAX_MS / 1000);
+        let text = format!("scan timed out after {} s", TIME_MAX_MS / 1000);
         self.errors.push((slot, text));
     }
 

@@ -14,7 +14,7 @@ use crate::{
     response::{ApiResult, value},
 };
 
-const SHUT: &str = "the documentation is not served in mode release";
+const SHUT: &str = "API documentation is disabled in release mode";
 
 /// Returns the response, or 403 in release mode.
 fn open(api: &Api, answer: impl FnOnce() -> HttpResponse) -> ApiResult {
@@ -25,7 +25,7 @@ fn open(api: &Api, answer: impl FnOnce() -> HttpResponse) -> ApiResult {
         "error": "Forbidden",
         "message": SHUT,
         "mode": "release",
-        "suggestion": "set mode to debug on a node that is not in production",
+        "suggestion": "set mode to debug on a non-production node",
     });
     Ok(HttpResponse::json(StatusCode::FORBIDDEN, to_json(&shut)))
 }
@@ -54,7 +54,7 @@ pub(crate) fn health(api: &Api) -> ApiResult {
         json!({"description": SHUT, "mode": "release", "service": "docs", "status": "disabled"})
     } else {
         json!({
-            "description": "the routes of this API",
+            "description": "API documentation",
             "endpoints": {"docs": "/docs", "openapi": "/docs/openapi.json"},
             "service": "docs",
             "status": "ok",

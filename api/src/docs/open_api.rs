@@ -66,7 +66,7 @@ fn security_schemes() -> Value {
         "login": {
             "type": "http",
             "scheme": "bearer",
-            "description": "the token that /manager/login gives",
+            "description": "The token returned by /manager/login",
         },
     })
 }
@@ -74,21 +74,21 @@ fn security_schemes() -> Value {
 fn refusals() -> Value {
     json!({
         "Refused": {
-            "description": "Refused, or failed; the header X-Cause may say more",
+            "description": "The request was rejected or failed; the X-Cause header may give details",
             "content": {"application/json": {"schema": {
                 "type": "object",
                 "properties": {"msg": {"type": "string"}, "status": {"type": "integer"}},
             }}},
         },
-        "Unknown": {"description": "The token is missing or wrong"},
-        "NoRight": {"description": "The caller has no right to it"},
+        "Unknown": {"description": "Missing or invalid token"},
+        "NoRight": {"description": "Permission denied"},
     })
 }
 
 fn operation(row: &Row, tag: &'static str, token_set: bool) -> Operation {
     let refusal = |name: &str| json!({"$ref": format!("#/components/responses/{name}")});
     let mut responses =
-        BTreeMap::from([("200", json!({"description": "Done"})), ("400", refusal("Refused"))]);
+        BTreeMap::from([("200", json!({"description": "Success"})), ("400", refusal("Refused"))]);
     if !is_open(row) {
         responses.insert("401", refusal("Unknown"));
     }
@@ -104,8 +104,8 @@ fn operation(row: &Row, tag: &'static str, token_set: bool) -> Operation {
         summary: row.summary,
         description: match row.ports {
             Ports::Api => "",
-            Ports::Both => "On the manager port, too.",
-            Ports::Manager => "On the manager port only.",
+            Ports::Both => "Also available on the manager port.",
+            Ports::Manager => "Available only on the manager port.",
         },
         servers: if row.ports == Ports::Manager { vec![manager_port] } else { Vec::new() },
         parameters: parameters(row),

@@ -11,7 +11,7 @@ li { margin: .5em 0 } ul { list-style: none; padding: 0 } pre { overflow-x: auto
 code { font-size: 14px } pre, small { color: #666 }
 </style></head>
 <body><h1>Jindou API</h1>
-<p>The same for programs: <a href="/docs/openapi.json">openapi.json</a></p>
+<p>OpenAPI document: <a href="/docs/openapi.json">openapi.json</a></p>
 "#;
 
 pub(super) fn page() -> String {

@@ -60,7 +60,7 @@ fn one_flag_changes_and_the_others_stay_during_an_upgrade() {
 fn what_has_no_such_flag_is_refused() {
     let fixture = fixture();
     let ban = |body: &str| post(&fixture, "/manager/channel/ban", body);
-    let needed = err("channel_id and channel_type are needed");
+    let needed = err("channel_id and channel_type are required");
     assert_eq!(ban(r#"{"channel_id":" ","channel_type":2}"#), needed);
     assert_eq!(ban(r#"{"channel_id":"g1"}"#), needed);
     let never = err("channels of this type can't be banned or disbanded");
@@ -68,6 +68,6 @@ fn what_has_no_such_flag_is_refused() {
         let body = format!(r#"{{"channel_id":"g1","channel_type":{kind}}}"#);
         assert_eq!(ban(&body), never, "{kind}");
     }
-    assert_eq!(post(&fixture, "/manager/user/ban", "{}"), err("uid is needed"));
+    assert_eq!(post(&fixture, "/manager/user/ban", "{}"), err("uid is required"));
     assert!(fixture.asked().is_empty());
 }

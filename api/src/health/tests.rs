@@ -44,7 +44,7 @@ fn is_told(figures: ClusterFigures, status: u16, texts: &[&str]) {
     let (got, body) = told(Ok(figures));
     assert_eq!(got, status, "{body}");
     for text in texts {
-        assert!(body.contains(text), "{body}\ndoes not say {text:?}");
+        assert!(body.contains(text), "{body}\ndoes not contain {text:?}");
     }
 }
 

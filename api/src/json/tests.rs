@@ -109,7 +109,7 @@ fn integers_have_the_range_of_their_field() {
     assert_eq!(
         fault(r#"{"kind":256,"uid":5,"payload":"*"}"#),
         "json: cannot unmarshal number 256 into field kind of type uint8",
-        "the first fault is told"
+        "the first error is reported"
     );
 }
 
@@ -215,7 +215,7 @@ fn values_of_every_kind_have_a_form() {
 
 proptest! {
     #[test]
-    fn answers_are_those_of_serde_but_for_gos_escapes(json in any_json()) {
+    fn output_matches_serde_except_for_go_escapes(json in any_json()) {
         let mut expected = serde_json::to_string(&json).unwrap();
         for letter in ['<', '>', '&', '\u{2028}', '\u{2029}'] {
             expected = expected.replace(letter, &format!("\\u{:04x}", u32::from(letter)));
@@ -224,12 +224,12 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_are_too_odd(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         fuzz_body(&bytes);
     }
 
     #[test]
-    fn no_broken_json_is_too_odd(json in any_json(), cut in any::<prop::sample::Index>(), byte: u8) {
+    fn corrupt_json_never_panics(json in any_json(), cut in any::<prop::sample::Index>(), byte: u8) {
         let mut text = json.to_string().into_bytes();
         let place = cut.index(text.len());
         text[place] = byte;
@@ -238,14 +238,14 @@ proptest! {
     }
 
     #[test]
-    fn the_syntax_is_that_of_json(json in any_json(), blank in "[ \t\r\n]{0,3}", rest in ".*") {
+    fn valid_json_is_accepted(json in any_json(), blank in "[ \t\r\n]{0,3}", rest in ".*") {
         let text = serde_json::to_string_pretty(&json).unwrap();
         let padded = format!("{blank}{text} {rest}");
         prop_assert_eq!(first_value(padded.as_bytes(), usize::MAX), Ok(text.as_bytes()));
     }
 
     #[test]
-    fn a_value_ends_where_it_does_however_small_the_parts(
+    fn incremental_scan_matches_full_scan(
         text in r#"[\[\]{}:,"\\a0-9e.+\- tn]{1,12}"#,
         size in 1..5_usize,
     ) {
@@ -258,7 +258,7 @@ proptest! {
     }
 
     #[test]
-    fn what_serde_refuses_is_refused(text in r#"[\[\]{}:,"\\a0-9e.+\- tn]{0,12}"#) {
+    fn syntax_errors_match_serde(text in r#"[\[\]{}:,"\\a0-9e.+\- tn]{0,12}"#) {
         // Not `Value`, which rejects numbers outside the float range.
         let whole: Result<serde::de::IgnoredAny, _> = serde_json::from_str(&text);
         let first = first_value(text.as_bytes(), usize::MAX);

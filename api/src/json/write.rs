@@ -25,7 +25,7 @@ pub(crate) fn to_json<T: Serialize + ?Sized>(value: &T) -> Bytes {
 pub(crate) fn to_json_of_size<T: Serialize + ?Sized>(value: &T, size: usize) -> Bytes {
     let mut out = Vec::with_capacity(size);
     let written = value.serialize(Json::at(&mut out));
-    debug_assert!(written.is_ok(), "answers hold nothing that JSON has no form for");
+    debug_assert!(written.is_ok(), "responses must be representable as JSON");
     out.into()
 }
 
@@ -48,7 +48,7 @@ impl LongList {
 
     pub(crate) fn push<T: Serialize>(&mut self, item: &T) {
         let written = Parts { out: &mut self.out, end: Self::END }.item(item);
-        debug_assert!(written.is_ok(), "answers hold nothing that JSON has no form for");
+        debug_assert!(written.is_ok(), "responses must be representable as JSON");
     }
 
     pub(crate) fn finish(mut self) -> Bytes {

@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(attempts.check(bad, "ann", 1_000), Err(Limited { wait_s: 5 }));
         assert_eq!(attempts.check(ip("::ffff:10.0.0.1"), "ann", 1_000), Err(Limited { wait_s: 5 }));
         assert_eq!(attempts.check(ip("10.0.0.2"), "ann", 1_000), Ok(()));
-        assert_eq!(attempts.check(bad, "ann", 1_000 + PAUSE_MS), Ok(()), "one guess is back");
+        assert_eq!(attempts.check(bad, "ann", 1_000 + PAUSE_MS), Ok(()), "one attempt is regained");
         attempts.failed(bad, "ann", 1_000 + PAUSE_MS);
         assert!(attempts.check(bad, "ann", 1_000 + PAUSE_MS).is_err());
         assert_eq!(attempts.counts(), (21, 3));
@@ -201,6 +201,6 @@ mod tests {
         }
         assert_eq!(attempts.check(ip("10.0.2.1"), "ann", 0), Err(Limited { wait_s: 5 }));
         assert_eq!(attempts.check(ip("10.0.2.1"), "bob", 0), Ok(()));
-        assert_eq!(attempts.check(ip("10.0.2.1"), "ann", PAUSE_MS), Ok(()), "one guess is back");
+        assert_eq!(attempts.check(ip("10.0.2.1"), "ann", PAUSE_MS), Ok(()), "one attempt is regained");
     }
 }

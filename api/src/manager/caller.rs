@@ -44,10 +44,10 @@ pub(crate) enum Refused {
     #[error("Invalid token: {0}")]
     Invalid(JwtError),
     /// The user was removed, has a new password or logged out.
-    #[error("the log-in has ended")]
+    #[error("the login has been revoked")]
     Ended,
     /// This node does not have the signing key yet.
-    #[error("the key of log-ins is not known yet")]
+    #[error("the login signing key is not available yet")]
     NoKey,
 }
 

@@ -142,7 +142,7 @@ mod tests {
             .decode("AyM1SysPpbyDfgZld3umj1qzKObwVMkoqQ-EstJQLr_T-1qS0gZH75aKtMN3Yj0iPS4hcgUuTwjAzZr1Z9CAow")
             .unwrap();
         let token = "eyJ0eXAiOiJKV1QiLA0KICJhbGciOiJIUzI1NiJ9.eyJpc3MiOiJqb2UiLA0KICJleHAiOjEzMDA4MTkzODAsDQogImh0dHA6Ly9leGFtcGxlLmNvbS9pc19yb290Ijp0cnVlfQ.dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk";
-        assert_eq!(verify(token, &key, 0), Err(JwtError::Claims), "signed well, names nobody");
+        assert_eq!(verify(token, &key, 0), Err(JwtError::Claims), "valid signature, no username");
         assert_eq!(verify(&token.replace("dBjf", "dBjg"), &key, 0), Err(JwtError::Signature));
     }
 

@@ -83,7 +83,7 @@ pub(crate) async fn login(api: &Api, call: &Call) -> ApiResult {
     let settings = &api.settings.login;
     let now_ms = api.node.now().unix_ms;
     if let Err(limited) = settings.attempts.check(call.client, &body.username, now_ms) {
-        let why = "it has guessed too often, or others have for this name";
+        let why = "too many failed logins for this address or username";
         api.tell_refused("/manager/login", &call.client.to_string(), why);
         return Ok(too_many(limited));
     }

@@ -139,7 +139,7 @@ impl Login {
 /// POST /manager/logout.
 pub(crate) async fn logout(api: &Api, call: &Call) -> ApiResult {
     let Caller::User(login) = &call.caller else {
-        return Err(Refusal::Rule("the call shows no log-in that could end"));
+        return Err(Refusal::Rule("the request has no valid login token"));
     };
     let now_s = api.node.now().unix_ms.div_euclid(1000).max(login.issued_s);
     for _ in 0..TRIES_MAX {

@@ -45,7 +45,7 @@ impl Rights {
                     let added = post.insert(row.path, row.need);
                     debug_assert!(
                         added.is_ok(),
-                        "two routes are in each other's way: {}",
+                        "conflicting routes: {}",
                         row.path
                     );
                 }

@@ -102,7 +102,7 @@ fn a_login_gives_a_token_that_opens_the_manager_port() {
     assert_eq!(
         get("/varz/setting", headers(&[("token", "")])),
         401,
-        "no manager token is set: nobody can show it"
+        "an unset manager token matches nothing"
     );
 }
 
@@ -226,7 +226,7 @@ fn rights_are_for_what_they_name() {
     assert_eq!(
         post("/cluster/slots/1/migrate", &op),
         err("migrateFrom or migrateTo is 0"),
-        "let through to the rules of the route"
+        "reaches the route's validation"
     );
     assert_eq!(post("/conn/kick", &op), err("conn_id is 0"));
     assert_eq!(post("/cluster/slots/1/election", &op), refused);
@@ -237,7 +237,7 @@ fn rights_are_for_what_they_name() {
     assert_eq!(post("/message/send", &admin).0, 404, "it is not on this port");
 }
 
-const ENDED: &str = r#"{"error":"the log-in has ended"}"#;
+const ENDED: &str = r#"{"error":"the login has been revoked"}"#;
 
 /// A node with these users, after a restart.
 fn restarted(users: Vec<ManagerUser>) -> Fixture {
@@ -354,7 +354,7 @@ fn who_logs_out_ends_one_log_in_at_every_node() {
     assert_eq!(get(&other).0, 401);
     assert_eq!(kept.0.borrow().len(), 1);
     assert_eq!(get(&op).0, 200);
-    assert_eq!(fixture.post("/manager/logout", ""), err("the call shows no log-in that could end"));
+    assert_eq!(fixture.post("/manager/logout", ""), err("the request has no valid login token"));
 }
 
 #[test]
@@ -408,7 +408,7 @@ fn the_manager_token_may_do_everything() {
     let post = |path| fixture.call_manager_with("POST", path, "{}", right.clone());
     assert_eq!(seen(&post("/conn/kick")), err("conn_id is 0"));
     assert_eq!(seen(&post("/cluster/slots/1/migrate")), err("migrateFrom or migrateTo is 0"));
-    assert_eq!(fixture.post("/manager/login", "{}").0, 401, "the API port wants it for all");
+    assert_eq!(fixture.post("/manager/login", "{}").0, 401, "the API port always requires the token");
 }
 
 #[test]
@@ -446,7 +446,7 @@ fn on_the_api_port_who_is_not_known_may_do_what_v2_leaves_open() {
     for path in ["/cluster/slots/1/migrate", "/cluster/channels/g/2/stop", "/stress/start"] {
         assert_eq!(afar(path), (403, NO_RIGHT.to_owned()), "{path}");
         let nearby = fixture.post(path, "{}");
-        assert_ne!(nearby.0, 403, "{path} for a program of this machine");
+        assert_ne!(nearby.0, 403, "{path} from a local process");
         for name in ["origin", "forwarded", "x-forwarded-for", "x-real-ip"] {
             let given = headers(&[(name, "10.0.0.1")]);
             let response = fixture.call_with("POST", path, "{}", given);
@@ -528,13 +528,13 @@ fn who_guesses_passwords_waits_and_nobody_else() {
     }
     assert_eq!(limited, 10);
     let told = fixture.node.warnings.borrow().join("\n");
-    assert!(told.contains("203.0.113.9") && told.contains("guessed too often"), "{told}");
+    assert!(told.contains("203.0.113.9") && told.contains("too many failed logins"), "{told}");
     assert!(!told.contains("guess-"), "{told}");
     let shut = from("203.0.113.9", "guest-pw");
     assert_eq!(shut.status, StatusCode::TOO_MANY_REQUESTS, "also for the right password");
     assert_eq!(from("203.0.113.10", "guest-pw").status, StatusCode::OK);
     for _ in 0..100 {
-        assert_eq!(from("203.0.113.11", "guest-pw").status, StatusCode::OK, "that is no guess");
+        assert_eq!(from("203.0.113.11", "guest-pw").status, StatusCode::OK, "successful logins are not limited");
     }
     assert_eq!(fixture.api.settings.login.attempts.counts(), (20, 11));
 }

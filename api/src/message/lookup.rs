@@ -152,7 +152,7 @@ async fn find(
         }
         size += found.iter().flatten().map(|message| object::size(message)).sum::<usize>();
         if size > RESPONSE_SIZE_MAX {
-            return Err(Refusal::TooLong { what: "the answer", max: RESPONSE_SIZE_MAX });
+            return Err(Refusal::TooLong { what: "the response", max: RESPONSE_SIZE_MAX });
         }
         rest.drain(..found.len());
         messages.extend(found.into_iter().flatten());
@@ -214,7 +214,7 @@ mod tests {
         let body = r#"{"channel_id":"g","channel_type":2,"message_seqs":[1,1,1]}"#;
         assert_eq!(
             fixture.post("/messages", body),
-            err("the answer is longer than 67108864 bytes")
+            err("the response is longer than 67108864 bytes")
         );
         assert_eq!(fixture.asked().len(), 2);
     }
@@ -263,7 +263,7 @@ mod tests {
         let many = format!(r#"{{"channel_id":"g","message_seqs":[1{}]}}"#, ",1".repeat(10_000));
         assert_eq!(
             fixture.post("/messages", &many),
-            err("more than 10000 of message in one request")
+            err("too many message entries in one request (limit 10000)")
         );
         assert_eq!(fixture.post("/message", r#"{"channel_id":"g"}"#), err("channel_type不能为0"));
         let person = r#"{"channel_id":"a","channel_type":1,"message_id":4}"#;

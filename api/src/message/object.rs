@@ -110,7 +110,7 @@ pub(crate) fn size(message: &Message) -> usize {
     320 + names + message.payload.len().div_ceil(3) * 4
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks by reference")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_zero(number: &u8) -> bool {
     *number == 0
 }

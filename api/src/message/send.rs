@@ -32,7 +32,7 @@ const BATCH_WINDOW: usize = 64;
 const NO_PAYLOAD: Refusal = Refusal::Rule("payload不能为空！");
 const BAD_CHANNEL: &str = "频道ID不合法！";
 const NUMBER_TAKEN: &str =
-    "client_msg_no is that of a stream with another payload: each stream needs a number of its own";
+    "client_msg_no is already used by a stream with a different payload";
 
 body! {
     /// `header` of a send. 1 is true, everything else is not.
@@ -87,8 +87,7 @@ fn unclear(cause: &str) -> Refusal {
 }
 
 /// Logged for a person message without a sender.
-const NO_SENDER: &str = "a message to a person has no from_uid: who is away never sees it, because conversations \
-    with the system account are not listed; name a sender, or set conversation.systemOn";
+const NO_SENDER: &str = "offline users will miss person messages without from_uid; set it or enable conversation.systemOn";
 
 /// POST /message/send: sends to a channel, or a command to a list of uids. Responds once the
 /// message is committed and applied. As in v2, only plugins learn that a channel rule rejected it;
@@ -101,13 +100,13 @@ pub(crate) async fn send(api: &Api, call: &Call) -> ApiResult {
     let has_channel = !is_blank(&body.channel_id);
     let has_list = !body.subscribers.is_empty();
     if has_channel && has_list {
-        return Err(unclear("channel_id and subscribers are both given; one says who gets it"));
+        return Err(unclear("channel_id and subscribers are mutually exclusive"));
     }
     if !has_channel && !has_list {
-        return Err(unclear("neither channel_id nor subscribers say who gets it"));
+        return Err(unclear("either channel_id or subscribers is required"));
     }
     if has_list && !body.header.is_command() {
-        return Err(unclear("subscribers get commands only: header.sync_once must be 1"));
+        return Err(unclear("sending to subscribers requires header.sync_once to be 1"));
     }
     let from = if is_blank(&body.from_uid) { SYSTEM_UID } else { &body.from_uid };
     api.settings.check_uid("from_uid", from)?;
@@ -252,7 +251,7 @@ async fn ask(api: &Api, send: ApiSend) -> Result<(i64, u64, Code), Refusal> {
         return Err(Refusal::Failed(Failure::Busy));
     }
     if code != Code::Success {
-        api.tell_refused("a message", &who, cause(code));
+        api.tell_refused("send", &who, cause(code));
     }
     Ok((message_id, seq, code))
 }

@@ -13,13 +13,13 @@ type OfPeer = fn(&PeerFigures) -> u64;
 /// One series per peer.
 const PEERS: &[(&str, Kind, OfPeer, &str)] = &[
     ("jindou_peer_up", Gauge, |p| p.is_up.into(), "1: all connections to the node are up."),
-    ("jindou_peer_refused", Gauge, |p| p.refusal.is_some().into(), "1: one refuses the other."),
+    ("jindou_peer_refused", Gauge, |p| p.refusal.is_some().into(), "1: either node rejects the other's links."),
     ("jindou_peer_bytes_in_total", Counter, |p| p.bytes_in, "Bytes from the node."),
     ("jindou_peer_bytes_out_total", Counter, |p| p.bytes_out, "Bytes to the node."),
     ("jindou_peer_frames_in_total", Counter, |p| p.frames_in, "Frames from the node."),
     ("jindou_peer_frames_out_total", Counter, |p| p.frames_out, "Frames to the node."),
-    ("jindou_peer_queued_bytes", Gauge, |p| p.queue_size, "Bytes that wait to be sent to it."),
-    ("jindou_peer_asks", Gauge, |p| p.requests, "Requests that wait for its answer."),
+    ("jindou_peer_queued_bytes", Gauge, |p| p.queue_size, "Bytes queued for the node."),
+    ("jindou_peer_asks", Gauge, |p| p.requests, "Requests in flight to the node."),
     ("jindou_peer_resets_total", Counter, |p| p.resets, "Times that a shard's links failed."),
 ];
 
@@ -27,8 +27,8 @@ type OfGroups = fn(&GroupFigures) -> u64;
 
 /// One series per node.
 const GROUPS: &[(&str, Kind, OfGroups, &str)] = &[
-    ("jindou_groups_leading", Gauge, |g| g.leading, "Raft groups led here, group 0 included."),
-    ("jindou_groups_held", Gauge, |g| g.held, "Raft groups with a replica here, group 0 included."),
+    ("jindou_groups_leading", Gauge, |g| g.leading, "Raft groups led here, including the metadata group."),
+    ("jindou_groups_held", Gauge, |g| g.held, "Local replicas, including the metadata group."),
     (
         "jindou_groups_leaderless",
         Gauge,
@@ -41,37 +41,37 @@ const GROUPS: &[(&str, Kind, OfGroups, &str)] = &[
         |g| g.non_voting,
         "Replicas here that started empty and may not vote yet.",
     ),
-    ("jindou_groups_failed", Gauge, |g| g.failed, "Replicas here that have failed: the node ends."),
+    ("jindou_groups_failed", Gauge, |g| g.failed, "Failed local replicas; the node then exits."),
     (
         "jindou_groups_short",
         Gauge,
         |g| u64::try_from(g.short.len()).unwrap_or(u64::MAX),
-        "Raft groups led here with fewer live voters than wanted.",
+        "Under-replicated Raft groups led here.",
     ),
-    ("jindou_voters_wanted", Gauge, |g| g.voters_wanted, "Voters that each Raft group is to have."),
+    ("jindou_voters_wanted", Gauge, |g| g.voters_wanted, "Target number of voters per Raft group."),
     (
         "jindou_follower_lag_max_entries",
         Gauge,
         |g| g.lag_max,
-        "Raft entries that the follower furthest behind lacks, over groups led here.",
+        "Largest follower lag in entries, across Raft groups led here.",
     ),
     (
         "jindou_apply_lag_max_entries",
         Gauge,
         |g| g.apply_lag_max,
-        "Raft entries committed and not yet applied here, in the group with most.",
+        "Largest number of committed but unapplied entries in any local replica.",
     ),
     (
         "jindou_leader_changes_total",
         Counter,
         |g| g.leader_changes,
-        "Times that a Raft group was seen to have another leader than before.",
+        "Raft leader changes observed.",
     ),
     (
         "jindou_elections_total",
         Counter,
         |g| g.elections,
-        "Times that a replica here stood for election because it heard of no leader.",
+        "Elections started by local replicas after an election timeout.",
     ),
 ];
 
@@ -84,11 +84,11 @@ pub(super) fn put(page: &Page, figures: &ClusterFigures) -> prometheus::Result<(
             page.put(of_node(name, help), *kind, value(peer))?;
         }
         if let Some(rtt_us) = peer.rtt_us {
-            let opts = of_node("jindou_peer_round_trip_seconds", "The newest ping's round trip.");
+            let opts = of_node("jindou_peer_round_trip_seconds", "Latest ping round-trip time.");
             page.put_float(opts, Gauge, seconds(rtt_us))?;
         }
         if let Some(lag) = peer.lag {
-            let help = "Raft entries that its replica furthest behind lacks, over groups led here.";
+            let help = "The node's largest lag in entries, across Raft groups led here.";
             page.put(of_node("jindou_follower_lag_entries", help), Gauge, lag)?;
         }
     }

@@ -17,14 +17,14 @@ pub(super) fn put(page: &Page, shards: &[Vars]) -> prometheus::Result<()> {
         ("none_passed", sum(|hooks| hooks.unknown_passed)),
         ("none_refused", sum(|hooks| hooks.unknown_refused)),
     ] {
-        let opts = Opts::new("jindou_hook_verdicts_total", "Messages of clients, by verdict.");
+        let opts = Opts::new("jindou_hook_verdicts_total", "Client messages by hook verdict.");
         page.put(opts.const_label("verdict", verdict), Counter, count)?;
     }
-    let waiting = Opts::new("jindou_hook_waiting", "Messages that wait for a verdict.");
+    let waiting = Opts::new("jindou_hook_waiting", "Messages awaiting a verdict.");
     page.put(waiting, Gauge, sum(|hooks| hooks.waiting))?;
-    let full = Opts::new("jindou_hook_full_total", "Messages for which there was no room to wait.");
+    let full = Opts::new("jindou_hook_full_total", "Messages that found the hook queue full.");
     page.put(full, Counter, sum(|hooks| hooks.full))?;
-    let waited = Opts::new("jindou_hook_wait_seconds_total", "How long all have waited, together.");
+    let waited = Opts::new("jindou_hook_wait_seconds_total", "Total time spent awaiting verdicts.");
     let seconds = std::time::Duration::from_micros(sum(|hooks| hooks.waited_us)).as_secs_f64();
     page.put_float(waited, Counter, seconds)
 }

@@ -32,7 +32,7 @@ const SENDS: &[Code] = &[
 
 pub(super) fn put(page: &Page, shards: &[Vars], attempts: &Attempts) -> prometheus::Result<()> {
     let put = |door: &str, reason: &str, count: u64| {
-        let opts = Opts::new("jindou_refusals_total", "Refused, by door and reason.");
+        let opts = Opts::new("jindou_refusals_total", "Rejections by entry point and reason.");
         page.put(opts.const_label("door", door).const_label("reason", reason), Counter, count)
     };
     for code in CONNECTS {
@@ -53,7 +53,7 @@ pub(super) fn put(page: &Page, shards: &[Vars], attempts: &Attempts) -> promethe
         ("channel", limited(|limited| limited.channel)),
     ] {
         let opts =
-            Opts::new("jindou_sends_limited_total", "Messages refused: too many in a second.");
+            Opts::new("jindou_sends_limited_total", "Sends rejected by a rate limit.");
         page.put(opts.const_label("by", by), Counter, count)?;
     }
     for fault in TokenFault::ALL {

@@ -10,7 +10,7 @@ use crate::node::Io;
 pub(super) fn family(shards: &[Io]) -> Option<MetricFamily> {
     let mut family = MetricFamily::default();
     family.set_name("jindou_shard_turn_seconds".to_owned());
-    family.set_help("Duration of the turns of the event loop.".to_owned());
+    family.set_help("Duration of event loop iterations.".to_owned());
     family.set_field_type(MetricType::HISTOGRAM);
     family.set_metric(shards.iter().enumerate().map(series).collect());
     (!shards.is_empty()).then_some(family)

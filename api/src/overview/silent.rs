@@ -65,6 +65,6 @@ mod tests {
         let short = Status { led: 1, short: 1, needed, ..Status::default() };
         assert_eq!(told_for(&view), short, "two of three are left");
         set(&mut view, 1003, false);
-        assert_eq!(told_for(&view), Status::default(), "who is away leads nothing");
+        assert_eq!(told_for(&view), Status::default(), "an offline node leads nothing");
     }
 }

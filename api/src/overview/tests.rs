@@ -95,7 +95,7 @@ fn who_is_behind_is_told_by_the_others() {
     let behind = &answer["nodes"][2];
     assert_eq!((&behind["id"], &behind["online"]), (&json!("1003"), &json!(false)));
     assert_eq!((&behind["lag_entries"], &behind["lag_since"]), (&json!(5_000), &json!(77)));
-    assert_eq!(behind["since"], 78, "since when it is away");
+    assert_eq!(behind["since"], 78, "when it went offline");
     assert_eq!(answer["nodes"][0]["stop"]["reasons"], json!(["behind"]));
 }
 
@@ -109,7 +109,7 @@ fn an_older_node_that_is_reached_and_does_not_tell_is_no_alarm() {
     assert_eq!(answer["slots"], json!({"count": 64, "led": 64, "replicated": 63, "moving": 0}));
     let older = &answer["nodes"][2];
     assert_eq!((&older["id"], &older["online"]), (&json!("1003"), &json!(true)));
-    assert_eq!(older["since"], json!(null), "since when it runs is not known");
+    assert_eq!(older["since"], json!(null), "its start time is unknown");
     assert_eq!(answer["nodes"][0]["stop"], json!({"safe": true, "reasons": []}));
     assert_eq!(answer["errors"][0]["node_id"], "1003");
 }
@@ -122,9 +122,9 @@ fn who_lost_a_node_last_knows_when_it_went() {
         Status { peers, ..Status::default() }
     };
     let away_since = |all: [Status; 2]| super::away_since(&(1..).zip(all).collect(), 3);
-    assert_eq!(away_since([seen(true, 10), seen(false, 12)]), Some(10), "one began later");
+    assert_eq!(away_since([seen(true, 10), seen(false, 12)]), Some(10), "one peer started later");
     assert_eq!(away_since([seen(true, 10), seen(true, 11)]), Some(11), "one lost its link before");
-    assert_eq!(away_since([seen(false, 9), seen(false, 12)]), Some(9), "both began later");
+    assert_eq!(away_since([seen(false, 9), seen(false, 12)]), Some(9), "both peers started later");
 }
 
 #[test]

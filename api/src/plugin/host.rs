@@ -422,12 +422,12 @@ impl Api {
             Ok(PluginReply::Answer { status, headers, body }) => {
                 match (StatusCode::from_u16(status), BASE64_STANDARD.decode(body)) {
                     (Ok(status), Ok(body)) => Ok((status, headers, body.into())),
-                    _ => failed("the plugin's answer cannot be read"),
+                    _ => failed("invalid response from plugin"),
                 }
             }
             Ok(PluginReply::Unknown) => Err(PluginFault::Unknown),
             Ok(PluginReply::Away) => Err(PluginFault::Away),
-            Ok(_) => failed("the node answered another question"),
+            Ok(_) => failed("unexpected response from peer"),
             Err(refusal) => failed(&refusal.to_string()),
         }
     }

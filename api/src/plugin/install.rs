@@ -18,7 +18,7 @@ pub const PLUGIN_SIZE_MAX: u64 = 256 << 20;
 /// Chunks are small because shards process them, which delays other work.
 pub const PLUGIN_PIECE_SIZE: usize = 64 << 10;
 /// The error for an oversized plugin.
-pub const PLUGIN_TOO_LARGE: &str = "a plugin may have 256 MiB at most";
+pub const PLUGIN_TOO_LARGE: &str = "plugin exceeds the 256 MiB limit";
 /// The maximum file name length, within the limit of most file systems.
 const NAME_SIZE_MAX: usize = 200;
 /// Chunks in flight per peer.
@@ -28,9 +28,9 @@ const TRIES: usize = 10;
 
 const BAD_NAME: &str =
     "file must be a name of letters, digits, dots, - and _ that ends in .wkp and has no path";
-const OFF: &str = "plugins are not uploaded here: plugin.uploadOn is false";
+const OFF: &str = "plugin uploads are disabled: plugin.uploadOn is false";
 const OF_NODES_OFF: &str =
-    "it takes no plugins from other nodes: neither cluster.secret nor cluster.tls is set";
+    "plugins from peers are rejected: neither cluster.secret nor cluster.tls is set";
 
 /// A completely received file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,7 +94,7 @@ pub(crate) async fn install(api: &Api, call: &Call) -> ApiResult {
     if let Some(answer) = plan_act(call) {
         return answer;
     }
-    let upload = call.upload.clone().ok_or(Refusal::Rule("no file has come"))?;
+    let upload = call.upload.clone().ok_or(Refusal::Rule("no file was uploaded"))?;
     let upload = upload.map_err(Refusal::Told)?;
     let file = call.query.text("file");
     let id = upload.id;

@@ -92,9 +92,9 @@ fn bindings_are_bounded() {
         keys.borrow_mut().insert(key, Bytes::from_static(b"[1,1]"));
     }
     let body = |uid: &str| json!({"uid": uid, "plugin_no": "p"}).to_string();
-    let full = err("there are too many users of plugins");
+    let full = err("too many plugin bindings");
     assert_eq!(post(&fixture, "/plugin/bind", &body("one more")), full);
-    assert_eq!(post(&fixture, "/plugin/bind", &body("u7")), fine(), "it is there");
+    assert_eq!(post(&fixture, "already bound", &body("u7")), fine(), "it is there");
     let long = body(&"\u{1}".repeat(100));
     assert_eq!(post(&fixture, "/plugin/bind", &long).0, 400, "escapes count");
 }

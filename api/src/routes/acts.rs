@@ -40,35 +40,35 @@ const fn user(name: &'static str, path: &'static str, summary: &'static str) -> 
 }
 
 routes! { Acts |api, call|
-    Ban = channel("channel_ban", "/manager/channel/ban", "Nobody may send to a channel")
+    Ban = channel("channel_ban", "/manager/channel/ban", "Ban a channel, blocking all sends")
         .reads::<DeleteBody>(CHANNEL) => flag::of_channel(api, call, (Flag::Ban, true)).await,
-    Unban = channel("channel_unban", "/manager/channel/unban", "The end of that")
+    Unban = channel("channel_unban", "/manager/channel/unban", "Unban a channel")
         .reads::<DeleteBody>(CHANNEL) => flag::of_channel(api, call, (Flag::Ban, false)).await,
     Disband = channel("channel_disband", "/manager/channel/disband", "Disband a channel")
         .reads::<DeleteBody>(CHANNEL)
         => flag::of_channel(api, call, (Flag::Disband, true)).await,
-    Restore = channel("channel_restore", "/manager/channel/restore", "A disbanded channel is back")
+    Restore = channel("channel_restore", "/manager/channel/restore", "Restore a disbanded channel")
         .reads::<DeleteBody>(CHANNEL)
         => flag::of_channel(api, call, (Flag::Disband, false)).await,
     Join = channel("channel_join", "/manager/channel/subscriber_add", "Add members")
         .reads::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_add(api, call).await,
     Leave = channel("channel_leave", "/manager/channel/subscriber_remove", "Remove members")
         .reads::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_remove(api, call).await,
-    Deny = channel("channel_deny", "/manager/channel/blacklist_add", "Onto the deny list")
+    Deny = channel("channel_deny", "/manager/channel/blacklist_add", "Add to the deny list")
         .reads::<ListBody>(UIDS) => list::blacklist(api, call, Add).await,
-    Pardon = channel("channel_pardon", "/manager/channel/blacklist_remove", "Off the deny list")
+    Pardon = channel("channel_pardon", "/manager/channel/blacklist_remove", "Remove from the deny list")
         .reads::<ListBody>(UIDS) => list::blacklist(api, call, Remove).await,
-    Allow = channel("channel_allow", "/manager/channel/whitelist_add", "Onto the allow list")
+    Allow = channel("channel_allow", "/manager/channel/whitelist_add", "Add to the allow list")
         .reads::<ListBody>(UIDS) => list::whitelist(api, call, Add).await,
-    Disallow = channel("channel_disallow", "/manager/channel/whitelist_remove", "Off the allow list")
+    Disallow = channel("channel_disallow", "/manager/channel/whitelist_remove", "Remove from the allow list")
         .reads::<ListBody>(UIDS) => list::whitelist(api, call, Remove).await,
-    UserBan = user("user_ban", "/manager/user/ban", "A user can't log in")
+    UserBan = user("user_ban", "/manager/user/ban", "Ban a user from logging in")
         .reads::<UserBody>(USER) => flag::of_user(api, call, (Flag::Ban, true)).await,
-    UserUnban = user("user_unban", "/manager/user/unban", "The end of that")
+    UserUnban = user("user_unban", "/manager/user/unban", "Unban a user")
         .reads::<UserBody>(USER) => flag::of_user(api, call, (Flag::Ban, false)).await,
-    UserMute = user("user_mute", "/manager/user/mute", "A user may not send")
+    UserMute = user("user_mute", "/manager/user/mute", "Mute a user")
         .reads::<UserBody>(USER) => flag::of_user(api, call, (Flag::SendBan, true)).await,
-    UserUnmute = user("user_unmute", "/manager/user/unmute", "The end of that")
+    UserUnmute = user("user_unmute", "/manager/user/unmute", "Unmute a user")
         .reads::<UserBody>(USER) => flag::of_user(api, call, (Flag::SendBan, false)).await,
     UserLogout = user("user_logout", "/manager/user/device_quit", "Log a user's devices out")
         .reads::<DeviceQuitBody>(r#"{"uid":"u1","device_flag":-1}"#)

@@ -28,7 +28,7 @@ routes! { Channels |api, call|
         .reads::<SubscriberBody>(SUBSCRIBERS) => list::subscriber_remove(api, call).await,
     SubscriberClear = post("/channel/subscriber_remove_all", "Remove all members")
         .reads::<ClearBody>(CHANNEL) => list::subscriber_remove_all(api, call).await,
-    SetRecipients = post("/tmpchannel/subscriber_set", "Who gets a temporary channel's messages")
+    SetRecipients = post("/tmpchannel/subscriber_set", "Set a temporary channel's recipients")
         .reads::<RecipientsBody>(r#"{"channel_id":"t1","uids":["u1","u2"]}"#)
         => list::set_recipients(api, call).await,
     DenyAdd = post("/channel/blacklist_add", "Add to the deny list")

@@ -23,27 +23,27 @@ const STOP: Need = Always("clusterchannelStop");
 const FROM_TO: &str = r#"{"migrate_from":1001,"migrate_to":1002}"#;
 
 routes! { Cluster |api, call|
-    Info = get(Both, "/cluster/info", "The whole cluster") => nodes::info(api).await,
-    Nodes = get(Both, "/cluster/nodes", "All nodes, with what they say of themselves")
+    Info = get(Both, "/cluster/info", "Cluster topology") => nodes::info(api).await,
+    Nodes = get(Both, "/cluster/nodes", "All nodes, with uptime and version")
         => nodes::nodes(api).await,
     SimpleNodes = get(Both, "/cluster/simpleNodes", "All nodes") => nodes::simple_nodes(api).await,
     Node = get(Both, "/cluster/node", "This node") => nodes::node(api).await,
     AllSlots = get(Both, "/cluster/allslot", "All slots") => slots::all_slots(api).await,
-    Slots = get(Both, "/cluster/slots", "These slots")
+    Slots = get(Both, "/cluster/slots", "Slots by ID")
         .with("ids=1") => slots::slots(api, call).await,
-    SlotConfig = get(Both, "/cluster/slots/{id}/config", "Who leads a slot and who holds it")
+    SlotConfig = get(Both, "/cluster/slots/{id}/config", "A slot's leader and replicas")
         .with("id=1") => slots::config(api, call).await,
     SlotReplicas = get(Both, "/cluster/slots/{id}/replicas", "The replicas of a slot")
         .with("id=1") => slots::replicas(api, call).await,
     SlotLocalReplica = get(Both, "/cluster/slots/{id}/localReplica", "This node's replica")
         .with("id=1") => slots::local_replica(api, call).await,
-    Logs = get(Both, "/cluster/logs", "Entries of a log, without what stands in them")
+    Logs = get(Both, "/cluster/logs", "Raft log entries, without their contents")
         .with("node_id=1001&log_type=2&slot=1&next=0&pre=0&limit=20")
         => logs::logs(api, call).await,
-    Audit = get(Manager, "/cluster/audit", "What operators have done, the newest first")
+    Audit = get(Manager, "/cluster/audit", "Audit log, newest first")
         .with("limit=50&before=0") => audit::audit(api, call).await,
     // v2 also performs no check and returns an empty body.
-    CheckLogConflict = get(Both, "/cluster/devtools/checkLogConflict", "Nothing")
+    CheckLogConflict = get(Both, "/cluster/devtools/checkLogConflict", "No-op, as in v2")
         => Ok(HttpResponse::empty(StatusCode::OK)),
     Migrate = post_both(Always("slotMigrate"), "/cluster/slots/{id}/migrate", "Move a replica")
         .with("id=1")
@@ -52,34 +52,34 @@ routes! { Cluster |api, call|
     Elect = post_both(Always("slotElection"), "/cluster/slots/{id}/election", "Change the leader")
         .acts("slot_election", audit::slot)
         .with("id=1") => change::elect(api, call).await,
-    Remove = post_both(NODES, "/cluster/nodes/{id}/remove", "A node hands over its slots and goes")
+    Remove = post_both(NODES, "/cluster/nodes/{id}/remove", "Move a node's replicas and remove it")
         .acts("node_remove", audit::node)
         .with("id=1002") => change::remove(api, call).await,
-    Keep = post_both(NODES, "/cluster/nodes/{id}/keep", "A node stays after all")
+    Keep = post_both(NODES, "/cluster/nodes/{id}/keep", "Cancel a node's removal")
         .acts("node_keep", audit::node)
         .with("id=1002") => change::keep(api, call).await,
-    Drain = post_both(NODES, "/cluster/nodes/{id}/drain", "A node leads nothing, so that it may stop")
+    Drain = post_both(NODES, "/cluster/nodes/{id}/drain", "Transfer leadership away from a node")
         .acts("node_drain", audit::node)
         .with("id=1002") => change::drain(api, call).await,
-    Resume = post_both(NODES, "/cluster/nodes/{id}/resume", "A drained node leads its share again")
+    Resume = post_both(NODES, "/cluster/nodes/{id}/resume", "Let a drained node lead again")
         .acts("node_resume", audit::node)
         .with("id=1002") => change::resume(api, call).await,
-    Replace = post_both(NODES, "/cluster/nodes/{id}/replace", "An empty node for a dead one")
+    Replace = post_both(NODES, "/cluster/nodes/{id}/replace", "Replace a failed node")
         .with("id=1002")
         .acts("node_replace", audit::node)
         .reads::<ReplaceBody>(r#"{"addr":"10.0.0.9:11110"}"#) => change::replace(api, call).await,
-    Recover = post_both(NODES, "/cluster/recover", "Go on alone: the majority is lost for ever")
+    Recover = post_both(NODES, "/cluster/recover", "Force recovery from permanent quorum loss")
         .acts("cluster_recover", audit::cluster)
         .reads::<RecoverBody>(r#"{"node":1001}"#) => change::recover(api, call).await,
     Confirm = post_both(NODES, "/cluster/nodes/{id}/confirm", "Accept a copied data directory")
         .with("id=1001") => integrity::confirm(api, call).await,
     Verify = post_both(NODES, "/cluster/slots/{id}/verify", "Compare the replicas of a slot")
         .with("id=1") => integrity::verify(api, call).await,
-    ChannelStart = post_both(START, "/cluster/channels/{id}/{type}/start", "None: it always runs")
+    ChannelStart = post_both(START, "/cluster/channels/{id}/{type}/start", "No-op: always running")
         .with("id=g1&type=2") => channel_change::start_or_stop(call),
-    ChannelStop = post_both(STOP, "/cluster/channels/{id}/{type}/stop", "None: it always runs")
+    ChannelStop = post_both(STOP, "/cluster/channels/{id}/{type}/stop", "No-op: always running")
         .with("id=g1&type=2") => channel_change::start_or_stop(call),
-    ChannelMigrate = post_both(MOVE, "/cluster/channels/{id}/{type}/migrate", "Refused: slots move")
+    ChannelMigrate = post_both(MOVE, "/cluster/channels/{id}/{type}/migrate", "Unsupported: migrate the slot")
         .with("id=g1&type=2")
         .reads::<MigrateBody>(FROM_TO) => channel_change::migrate(call),
 }

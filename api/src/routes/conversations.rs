@@ -25,11 +25,11 @@ routes! { Conversations |api, call|
         .reads::<SyncMessagesBody>(
             r#"{"uid":"u1","channels":[{"channel_id":"g1","channel_type":2,"last_msg_seq":1}]}"#,
         ) => sync_messages::sync_messages(api, call).await,
-    ClearUnread = post("/conversations/clearUnread", "All is read")
+    ClearUnread = post("/conversations/clearUnread", "Mark a conversation as read")
         .reads::<ReadBody>(SEEN) => read_mark::clear_unread(api, call).await,
-    SetUnread = post("/conversations/setUnread", "All but the last messages is read")
+    SetUnread = post("/conversations/setUnread", "Set the unread count")
         .reads::<ReadBody>(r#"{"uid":"u1","channel_id":"g1","channel_type":2,"unread":2}"#)
         => read_mark::set_unread(api, call).await,
-    Delete = post("/conversations/delete", "Hide a conversation until a new message comes")
+    Delete = post("/conversations/delete", "Hide a conversation until a new message arrives")
         .reads::<ReadBody>(SEEN) => read_mark::delete(api, call).await,
 }

@@ -41,13 +41,13 @@ routes! { Data |api, call|
         .with(CHANNEL) => members::list(api, call, List::Deny).await,
     Allowlist = get(Both, "/cluster/channels/{id}/{type}/allowlist", "The allow list of a channel")
         .with(CHANNEL) => members::list(api, call, List::Allow).await,
-    Config = get(Both, "/cluster/channels/{id}/{type}/config", "Who leads and holds a channel")
+    Config = get(Both, "/cluster/channels/{id}/{type}/config", "A channel's leader and replicas")
         .with(CHANNEL) => replicas::config(api, call).await,
     Replicas = get(Both, "/cluster/channels/{id}/{type}/replicas", "The replicas of a channel")
         .with(CHANNEL) => replicas::replicas(api, call).await,
     LocalReplica = get(Both, "/cluster/channels/{id}/{type}/localReplica", "This node's replica")
         .with(CHANNEL) => replicas::local_replica(api, call).await,
-    Status = post_both(Read(VIEW), "/cluster/channel/status", "How far these channels are")
+    Status = post_both(Read(VIEW), "/cluster/channel/status", "Status and last seq of channels")
         .reads::<StatusBody>(r#"{"channels":[{"channel_id":"g1","channel_type":2}]}"#)
         => replicas::status(api, call).await,
 }

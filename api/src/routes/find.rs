@@ -88,7 +88,7 @@ impl PortTables {
             Verb::Any => &mut self.any,
         };
         let added = table.insert(row.path, row);
-        debug_assert!(added.is_ok(), "two routes are in each other's way: {}", row.path);
+        debug_assert!(added.is_ok(), "conflicting routes: {}", row.path);
     }
 
     fn find(&self, method: &Method, path: &str) -> Found {

@@ -10,7 +10,7 @@ use crate::{
 };
 
 routes! { Import |api, call|
-    Messages = post_both(Always("import"), "/migrate/messages", "Write messages at their places")
+    Messages = post_both(Always("import"), "/migrate/messages", "Import messages with IDs and seqs")
         .reads::<ImportMessagesBody>(
             r#"{"channel_id":"g1","channel_type":2,"messages":[
               {"message_id":1895423981234176000,"message_seq":1,"from_uid":"u1",
@@ -22,7 +22,7 @@ routes! { Import |api, call|
               {"uid":"u1","channel_id":"g1","channel_type":2,"readed_to_msg_seq":9,
                "created_at":1735689600,"updated_at":1735689600}]}"#,
         ) => migrate::conversations(api, call).await,
-    ReadConversations = post_both(Always("import"), "/migrate/conversations/read", "Read them back")
+    ReadConversations = post_both(Always("import"), "/migrate/conversations/read", "Read conversations")
         .reads::<ReadConversationsBody>(r#"{"uids":["u1"]}"#)
         => migrate::read_conversations(api, call).await,
     Devices = post_both(Always("import"), "/migrate/devices", "Write devices and their tokens")
@@ -33,6 +33,6 @@ routes! { Import |api, call|
         .reads::<ImportListBody>(
             r#"{"channel_id":"g1","channel_type":2,"list":"subscribers","uids":["u1","u2"]}"#,
         ) => migrate::list(api, call).await,
-    Result = get(Api, "/migrate/result", "How far an import from v1 is: there is none")
+    Result = get(Api, "/migrate/result", "Status of a v1 import (not supported)")
         => migrate::result(),
 }

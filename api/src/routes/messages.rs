@@ -20,21 +20,21 @@ routes! { Messages |api, call|
             r#"{"header":{"red_dot":1},"from_uid":"u1","channel_id":"u2","channel_type":1,
               "payload":"aGVsbG8="}"#,
         ) => send::send(api, call).await,
-    SendBatch = post("/message/sendbatch", "Send one content to many persons, a message each")
+    SendBatch = post("/message/sendbatch", "Send a payload to many users, one message each")
         .reads::<SendBatchBody>(
             r#"{"header":{"red_dot":1},"from_uid":"u1","subscribers":["u2"],"payload":"aGVsbG8="}"#,
         ) => send::send_batch(api, call).await,
-    Commands = post("/message/sync", "Commands that a user, or a device, has not got")
+    Commands = post("/message/sync", "Fetch missed command messages of a user or device")
         .reads::<CommandsBody>(r#"{"uid":"u1","limit":200,"device_id":"d1"}"#)
         => command_sync::sync(api, call).await,
-    CommandsAck = post("/message/syncack", "All commands of the last sync are read")
+    CommandsAck = post("/message/syncack", "Acknowledge the commands of the last sync")
         .reads::<AckBody>(r#"{"uid":"u1","last_message_seq":1,"device_id":"d1"}"#)
         => command_sync::ack(api, call).await,
-    Several = post("/messages", "Messages by their seqs, ids or client numbers")
+    Several = post("/messages", "Messages by seq, ID or client message number")
         .reads::<MessagesBody>(
             r#"{"login_uid":"u1","channel_id":"g1","channel_type":2,"message_seqs":[1,2]}"#,
         ) => lookup::messages(api, call).await,
-    One = post("/message", "A message by its id or client number")
+    One = post("/message", "A message by ID or client message number")
         .reads::<MessageBody>(
             r#"{"login_uid":"u1","channel_id":"g1","channel_type":2,"client_msg_no":"n1"}"#,
         ) => lookup::message(api, call).await,
@@ -57,8 +57,8 @@ routes! { Messages |api, call|
             r#"{"channel_id":"g1","channel_type":2,"client_msg_no":"c1","event_id":"e1",
               "event_type":"stream.delta","payload":{"kind":"text","delta":"Hel"}}"#,
         ) => stream::event(api, call).await,
-    Lanes = post("/message/eventsync", "The last event of each lane of a stream")
+    EventSync = post("/message/eventsync", "The last event of each substream")
         .reads::<EventSyncBody>(LANES) => stream::event_sync(api, call).await,
-    ManagerLanes = post_both(Read(CONTENTS), "/cluster/message/eventsync", "As /message/eventsync")
+    ManagerEventSync = post_both(Read(CONTENTS), "/cluster/message/eventsync", "As /message/eventsync")
         .reads::<EventSyncBody>(LANES) => stream::event_sync(api, call).await,
 }

@@ -62,12 +62,12 @@ pub(crate) static GROUPS: &[(&str, &[Row])] = &[
     ("Tags and plugins", plugins::ROWS),
     ("Import", import::ROWS),
     ("Cluster", cluster::ROWS),
-    ("Data pages", data::ROWS),
+    ("Search", data::ROWS),
     ("Manager", manager::ROWS),
-    ("Acts of operators", acts::ROWS),
-    ("Load tests (only with the setting stress)", stress::ROWS),
-    ("Pages of the manager port", manager::PAGES),
-    ("Not served", later::ROWS),
+    ("Admin actions", acts::ROWS),
+    ("Load tests (require the stress setting)", stress::ROWS),
+    ("Manager web UI", manager::PAGES),
+    ("Not implemented", later::ROWS),
 ];
 
 /// All routes.

@@ -15,16 +15,16 @@ const BINDING: &str = r#"{"uid":"u1","plugin_no":"p1"}"#;
 const CALL: &str = "Call a plugin";
 
 routes! { Plugins |api, call|
-    Tag = get(Both, "/tag", "Who gets a channel's messages now")
+    Tag = get(Both, "/tag", "A channel's current recipients")
         .with("channel_id=g1&channel_type=2&tag_key=") => tag::tag(api, call).await,
-    Tags = get(Both, "/tags", "Nothing: recipients follow the members") => tag::tags(),
-    TagRemove = post_both(Known("tagRemove"), "/tag/remove", "Nothing is there to remove")
+    Tags = get(Both, "/tags", "Always empty: recipients are not cached") => tag::tags(),
+    TagRemove = post_both(Known("tagRemove"), "/tag/remove", "No-op: recipients are not cached")
         .reads::<RemoveBody>(r#"{"tag_key":"2-g1"}"#) => tag::remove(api, call).await,
     List = get(Both, "/plugins", "The plugins of a node")
         .with("type=&node_id=0") => host::list(api, call).await,
-    Lines = get(Both, "/pluginlogs/{plugin}", "What a plugin has written")
+    Lines = get(Both, "/pluginlogs/{plugin}", "A plugin's log output")
         .with("plugin=p1&limit=100&node_id=0") => host::lines(api, call).await,
-    Bindings = get(Both, "/plugin/bind", "Which user belongs to which plugin")
+    Bindings = get(Both, "/plugin/bind", "List plugin bindings")
         .with("uid=u1&plugin_no=") => plugin::bindings(api, call).await,
     // Binding users to plugins requires a token, as in v2.
     Bind = post_both(Shown("pluginUserAdd"), "/plugin/bind", "Bind a user to a plugin")
@@ -39,7 +39,7 @@ routes! { Plugins |api, call|
         .acts("plugin_uninstall", audit::plugin)
         .reads::<UninstallBody>(r#"{"plugin_no":"p1","node_id":0}"#)
         => host::uninstall(api, call).await,
-    Restart = post_both(Always("pluginConfigUpdate"), "/plugin/restart", "Start a plugin again")
+    Restart = post_both(Always("pluginConfigUpdate"), "/plugin/restart", "Restart a plugin")
         .acts("plugin_restart", audit::plugin)
         .reads::<UninstallBody>(r#"{"plugin_no":"p1","node_id":0}"#)
         => host::restart(api, call).await,
@@ -50,7 +50,7 @@ routes! { Plugins |api, call|
         .takes_plugin() => install::install(api, call).await,
     All = get(Manager, "/manager/plugins", "The plugins of all nodes")
         .with("type=&node_id=0") => all::all(api, call).await,
-    Configure = post_both(Always("pluginConfigUpdate"), "/pluginconfig/{plugin}", "Set up a plugin")
+    Configure = post_both(Always("pluginConfigUpdate"), "/pluginconfig/{plugin}", "Configure a plugin")
         .with("plugin=p1")
         .acts("plugin_configure", audit::plugin)
         .reads::<ConfigBody>(r#"{"node_id":1001,"config":{}}"#) => host::configure(api, call).await,

@@ -166,7 +166,7 @@ impl Row {
         self
     }
 
-    pub(super) const fn answered_by(mut self, handler: Handler) -> Self {
+    pub(super) const fn with_handler(mut self, handler: Handler) -> Self {
         self.behind = Behind::Handler(handler);
         self
     }
@@ -229,7 +229,7 @@ macro_rules! routes {
         }
 
         pub(super) const ROWS: &[$crate::routes::Row] =
-            &[$($row.answered_by($crate::routes::Handler::$group(Route::$name)),)+];
+            &[$($row.with_handler($crate::routes::Handler::$group(Route::$name)),)+];
 
         impl Route {
             /// Boxed per route: a combined future would be as large as the largest and be copied

@@ -16,23 +16,23 @@ const fn act(name: &'static str, path: &'static str, summary: &'static str) -> R
 }
 
 routes! { Stress |api, call|
-    List = get(Both, "/stress/infoList", "Testers, and how they are")
+    List = get(Both, "/stress/infoList", "Load testers and their status")
         .when(Stress) => stress::list(api).await,
-    Templates = get(Both, "/stress/templates", "Tasks to begin with")
+    Templates = get(Both, "/stress/templates", "Load test templates")
         .when(Stress) => stress::templates(),
     Add = act("stress_add", "/stress/add", "Add a tester")
         .reads::<AddBody>(r#"{"addr":"http://10.0.0.9:9466"}"#)
         .when(Stress) => stress::add(api, call).await,
-    Remove = act("stress_remove", "/stress/remove", "Forget a tester")
+    Remove = act("stress_remove", "/stress/remove", "Remove a tester")
         .reads::<TesterBody>(TESTER)
         .when(Stress) => stress::remove(api, call).await,
-    Start = act("stress_start", "/stress/start", "Have a tester put load on this cluster")
+    Start = act("stress_start", "/stress/start", "Start a load test against this cluster")
         .reads::<StartBody>(TASK)
         .when(Stress) => stress::start(api, call).await,
-    Stop = act("stress_stop", "/stress/stop", "The end of that")
+    Stop = act("stress_stop", "/stress/stop", "Stop a load test")
         .reads::<TesterBody>(TESTER)
         .when(Stress) => stress::stop(api, call).await,
-    Report = post_both(Need::Read(VIEW), "/stress/report", "Figures of a load test")
+    Report = post_both(Need::Read(VIEW), "/stress/report", "Load test results")
         .reads::<TesterBody>(TESTER)
         .when(Stress) => stress::report(api, call).await,
 }

@@ -12,10 +12,10 @@ routes! { Users |api, call|
     Token = post("/user/token", "Register a device, or change its token")
         .reads::<TokenBody>(r#"{"uid":"u1","token":"t0k3n","device_flag":0,"device_level":1}"#)
         => devices::token(api, call).await,
-    DeviceQuit = post("/user/device_quit", "Void a device's token and end its connections")
+    DeviceQuit = post("/user/device_quit", "Revoke a device's token and close its connections")
         .reads::<DeviceQuitBody>(r#"{"uid":"u1","device_flag":-1}"#)
         => devices::device_quit(api, call).await,
-    OnlineStatus = post("/user/onlinestatus", "Who of these users is online")
+    OnlineStatus = post("/user/onlinestatus", "Online status of users")
         .reads::<Vec<String>>(r#"["u1","u2"]"#) => devices::online_status(api, call).await,
     Systems = get(Api, "/user/systemuids", "The system accounts")
         => system_accounts::list(api).await,
@@ -25,6 +25,6 @@ routes! { Users |api, call|
         .reads::<UidsBody>(UIDS) => system_accounts::change(api, call, false).await,
     CacheAdd = post("/user/systemuids_add_to_cache", "Add system accounts on this node only")
         .reads::<UidsBody>(UIDS) => system_accounts::change_cache(api, call, true).await,
-    CacheRemove = post("/user/systemuids_remove_from_cache", "Remove them on this node only")
+    CacheRemove = post("/user/systemuids_remove_from_cache", "Remove system accounts on this node only")
         .reads::<UidsBody>(UIDS) => system_accounts::change_cache(api, call, false).await,
 }

@@ -74,7 +74,7 @@ impl Samples {
     }
 
     /// Seconds until the disk is full, extrapolated from up to one day.
-    #[expect(clippy::cast_possible_truncation, reason = "as many as fit")]
+    #[expect(clippy::cast_possible_truncation, reason = "saturation is acceptable")]
     pub(crate) fn full_in_s(&self, now_s: i64) -> Option<i64> {
         let series = series::place("disk_free")?;
         let window = Window::last(ring::LONG_S, now_s);
@@ -95,7 +95,7 @@ impl Samples {
 pub(crate) struct Number(pub(crate) f32);
 
 impl Serialize for Number {
-    #[expect(clippy::cast_possible_truncation, reason = "the size is looked at")]
+    #[expect(clippy::cast_possible_truncation, reason = "the range is checked")]
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0 {
             value if value.fract() == 0.0 && value.abs() < 1e18 => {
@@ -175,7 +175,7 @@ async fn gather(
     if !wanted.window.is_kept() {
         let Some(query) = PastQuery::new(&wanted, only) else { return Ok(Default::default()) };
         let series = api.node.past(query).await.map_err(|error| {
-            Refusal::Told(format!("the Prometheus of trace.prometheusApiUrl: {error}"))
+            Refusal::Told(format!("Prometheus query failed (trace.prometheusApiUrl): {error}"))
         })?;
         return Ok((series, Vec::new()));
     }

@@ -105,7 +105,7 @@ impl PastQuery {
     /// Prometheus reported an error, or the response is malformed.
     pub fn read(&self, response: &[u8]) -> Result<Vec<Series>, String> {
         let response: ResponseJson = serde_json::from_slice(response)
-            .map_err(|error| format!("its answer is not Prometheus': {error}"))?;
+            .map_err(|error| format!("invalid Prometheus response: {error}"))?;
         match response {
             ResponseJson { error: Some(error), .. } => Err(error),
             ResponseJson { data: Some(data), .. } => {
@@ -114,7 +114,7 @@ impl PastQuery {
                 all.sort_by(|a, b| (&a.node_id, &a.name).cmp(&(&b.node_id, &b.name)));
                 Ok(all)
             }
-            ResponseJson { .. } => Err("its answer has no data".to_owned()),
+            ResponseJson { .. } => Err("response has no data".to_owned()),
         }
     }
 
@@ -130,7 +130,7 @@ impl PastQuery {
     }
 
     /// The index of the sample at a time.
-    #[expect(clippy::cast_possible_truncation, reason = "seconds have no more digits")]
+    #[expect(clippy::cast_possible_truncation, reason = "Unix seconds fit in i64")]
     fn place(&self, time_s: f64) -> Option<usize> {
         let passed_s = (time_s.round() as i64).checked_sub(self.window.from)?;
         usize::try_from(passed_s.checked_div(self.window.step_s)?).ok()

@@ -171,7 +171,7 @@ mod tests {
         let day = Window::last(86_400, now_s);
         assert_eq!((day.step_s, day.count, day.from), (60, 1_440, 1_200_000));
         assert_eq!(ring.read(day, 0).first(), Some(&Some(5.5)), "the mean of twelve");
-        assert_eq!(ring.read(day, 1).first(), Some(&Some(11.0)), "the most of them");
+        assert_eq!(ring.read(day, 1).first(), Some(&Some(11.0)), "the maximum of twelve");
         assert!(ring.read(day, 1).iter().all(Option::is_some));
     }
 

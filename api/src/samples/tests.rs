@@ -148,10 +148,10 @@ fn more_than_a_day_comes_from_prometheus() {
     for (past, text) in [
         (Err("it does not answer: refused"), "it does not answer: refused"),
         (Ok(r#"{"status":"error","errorType":"bad_data","error":"too long"}"#), "too long"),
-        (Ok(r#"{"status":"success"}"#), "its answer has no data"),
+        (Ok(r#"{"status":"success"}"#), "response has no data"),
     ] {
         let away = fixture(past);
-        let msg = format!("the Prometheus of trace.prometheusApiUrl: {text}");
+        let msg = format!("Prometheus query failed (trace.prometheusApiUrl): {text}");
         assert_eq!(away.get_manager(asked), crate::testing::err(&msg));
         assert_eq!(get(&away, "/metrics/app?latest=259200"), json!([]));
     }

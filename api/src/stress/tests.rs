@@ -86,7 +86,7 @@ fn a_tester_is_added_started_watched_stopped_and_forgotten() {
     let wanted = wanted.map(|(path, body)| (format!("{ADDR}{path}"), body.map(str::to_owned)));
     assert_eq!(asked, wanted);
     assert_eq!(fixture.post("/stress/remove", r#"{"no":"t1"}"#), done);
-    assert_eq!(fixture.post("/stress/remove", r#"{"no":"t1"}"#), done, "one that is not there");
+    assert_eq!(fixture.post("/stress/remove", r#"{"no":"t1"}"#), done, "already removed");
     assert_eq!(fixture.get("/stress/infoList"), (200, "[]".to_owned()));
     let gone = (400, r#"{"msg":"压测机器不存在！","status":400}"#.to_owned());
     assert_eq!(fixture.post("/stress/stop", r#"{"no":"t1"}"#), gone);

@@ -17,7 +17,7 @@ pub(crate) fn agent(args: &AgentArgs) -> anyhow::Result<()> {
     let secret = read_secret(&args.secret)?;
     let listener =
         TcpListener::bind(&args.listen).with_context(|| format!("listen on {}", args.listen))?;
-    crate::tell(&format!("waits for a coordinator on {}", listener.local_addr()?));
+    crate::tell(&format!("listening for coordinators on {}", listener.local_addr()?));
     serve(&listener, &secret)
 }
 
@@ -38,7 +38,7 @@ pub fn serve(listener: &TcpListener, secret: &[u8]) -> anyhow::Result<()> {
 fn attend(socket: TcpStream, secret: &[u8]) -> anyhow::Result<()> {
     let mut link = Link::new(socket, Side::Agent, secret)?;
     let Say::Begin(words) = link.hear()? else {
-        bail!("the coordinator did not say what to do");
+        bail!("expected a Begin message from the coordinator");
     };
     let link = Mutex::new(link);
     let done = run(&words, &link);
@@ -58,10 +58,10 @@ fn attend(socket: TcpStream, secret: &[u8]) -> anyhow::Result<()> {
 fn run(words: &[String], link: &Mutex<Link>) -> anyhow::Result<Measured> {
     let command = understand(words.iter().map(Into::into)).map_err(anyhow::Error::msg)?;
     let Command::Run(mut workload) = command else {
-        bail!("an agent only puts load on");
+        bail!("an agent can only run workloads");
     };
     let (Workload::Send(_) | Workload::Fanout(_)) = workload else {
-        bail!("agents know send and fanout");
+        bail!("agents support only send and fanout");
     };
     workload.common_mut().look_away();
     let common = workload.common();
@@ -69,7 +69,7 @@ fn run(words: &[String], link: &Mutex<Link>) -> anyhow::Result<Measured> {
     let connected = || {
         let mut link = link.lock().unwrap_or_else(PoisonError::into_inner);
         link.say(&Say::Connected)?;
-        ensure!(matches!(link.hear()?, Say::Go), "the coordinator did not say go");
+        ensure!(matches!(link.hear()?, Say::Go), "expected a Go message from the coordinator");
         Ok(())
     };
     // Stop early if the coordinator disconnects.

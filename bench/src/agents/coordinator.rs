@@ -34,7 +34,7 @@ impl Agent<'_> {
 pub(crate) fn coordinate(workload: &Workload, load: &Load) -> anyhow::Result<Measured> {
     let common = workload.common();
     let path =
-        common.secret.as_ref().context("--agents needs --secret, a file that they know too")?;
+        common.secret.as_ref().context("--agents requires --secret, a file containing the shared secret")?;
     let secret = read_secret(path)?;
     let count = common.agents.len();
     let mut agents = Vec::with_capacity(count);
@@ -56,7 +56,7 @@ pub(crate) fn coordinate(workload: &Workload, load: &Load) -> anyhow::Result<Mea
     }
     if std::io::stderr().is_terminal() {
         let seconds = (load.warmup + load.duration).as_secs();
-        eprintln!("{count} generators are connected, and put load on for {seconds} s");
+        eprintln!("{count} generators connected; running for {seconds} s");
     }
     // Only the coordinator measures the server's resource usage.
     let usage = (!common.pid.is_empty() || common.metrics().is_some()).then(|| {
@@ -69,7 +69,7 @@ pub(crate) fn coordinate(workload: &Workload, load: &Load) -> anyhow::Result<Mea
     let mut dialled = Vec::new();
     for agent in &mut agents {
         let Say::Done(mut part) = agent.hear()? else {
-            bail!("agent {} did not say what it has measured", agent.name);
+            bail!("agent {} did not report its results", agent.name);
         };
         part.generators.iter_mut().for_each(|own| agent.name.clone_into(&mut own.name));
         dialled.push(part.dialled.clone());
@@ -115,7 +115,7 @@ fn share(
         Workload::Fanout(args) => {
             anyhow::ensure!(
                 args.channel.is_none(),
-                "each agent has a group of its own: leave --channel out"
+                "--channel cannot be used with --agents: each agent creates its own group"
             );
         }
         Workload::Idle(_)
@@ -126,7 +126,7 @@ fn share(
         | Workload::Overload(_)
         | Workload::Day(_)
         | Workload::Storm(_)
-        | Workload::Streams(_) => bail!("agents know send and fanout"),
+        | Workload::Streams(_) => bail!("agents support only send and fanout"),
     }
     Ok(words)
 }

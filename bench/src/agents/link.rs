@@ -46,7 +46,7 @@ pub(super) struct Link {
 pub(crate) fn read_secret(path: &Path) -> anyhow::Result<Vec<u8>> {
     let text = std::fs::read(path).with_context(|| format!("read {}", path.display()))?;
     let secret = text.trim_ascii().to_vec();
-    ensure!(secret.len() >= SECRET_MIN, "{} holds less than {SECRET_MIN} bytes", path.display());
+    ensure!(secret.len() >= SECRET_MIN, "the secret in {} is shorter than {SECRET_MIN} bytes", path.display());
     Ok(secret)
 }
 
@@ -59,12 +59,12 @@ impl Link {
         let mut own = [0; 32];
         File::open("/dev/urandom")
             .and_then(|mut dice| dice.read_exact(&mut own))
-            .context("dice")?;
+            .context("generate a nonce")?;
         (&socket).write_all(&own)?;
         let mut reader = BufReader::new(socket);
         let mut other = [0; 32];
         let greeted = reader.read_exact(&mut other).ok();
-        greeted.context("it serves another coordinator, or is no bench")?;
+        greeted.context("handshake failed: the peer is busy with another coordinator or is not jindou bench")?;
         let (first, second) = if side == Side::Coordinator { (own, other) } else { (other, own) };
         let key = mac(secret, &[b"jindou bench 1", &first, &second])?.finalize().into_bytes();
         Ok(Link { reader, side, key: key.to_vec(), sent: 0, received: 0 })
@@ -79,7 +79,7 @@ impl Link {
         line.push(b' ');
         line.extend_from_slice(&body);
         line.push(b'\n');
-        self.reader.get_mut().write_all(&line).context("the other side is gone")
+        self.reader.get_mut().write_all(&line).context("peer disconnected")
     }
 
     /// Whether the peer has disconnected. Valid only while no message is expected.
@@ -99,21 +99,21 @@ impl Link {
         };
         let mut line = Vec::new();
         let read = (&mut self.reader).take(most).read_until(b'\n', &mut line);
-        read.context("the other side is silent")?;
+        read.context("read from peer")?;
         let Some(line) = line.strip_suffix(b"\n") else {
-            bail!("the other side is gone: is its secret the same?");
+            bail!("peer disconnected; check that the secrets match");
         };
-        let (sign, body) = line.split_at_checked(65).context("that is no bench")?;
+        let (sign, body) = line.split_at_checked(65).context("invalid message: the peer is not jindou bench")?;
         let sign: Option<Vec<u8>> = sign.as_chunks::<2>().0.iter().map(hex).collect();
         let other = if self.side == Side::Agent { Side::Coordinator } else { Side::Agent };
         let wanted = self.sign(other, self.received, body)?;
         wanted
             .verify_slice(&sign.unwrap_or_default())
             .ok()
-            .context("the other side has another secret")?;
+            .context("authentication failed: secret mismatch")?;
         self.received += 1;
         self.reader.get_ref().set_read_timeout(Some(SILENCE_MAX))?;
-        serde_json::from_slice(body).context("the other side is of another release")
+        serde_json::from_slice(body).context("invalid message: the peer runs a different version")
     }
 
     fn sign(&self, side: Side, number: u64, body: &[u8]) -> anyhow::Result<Hmac<Sha256>> {
@@ -123,7 +123,7 @@ impl Link {
 }
 
 fn mac(key: &[u8], parts: &[&[u8]]) -> anyhow::Result<Hmac<Sha256>> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).context("the secret")?;
+    let mut mac = Hmac::<Sha256>::new_from_slice(key).context("invalid secret")?;
     parts.iter().for_each(|part| mac.update(part));
     Ok(mac)
 }
@@ -168,12 +168,12 @@ mod tests {
         let (mut coordinator, mut agent) = pair(b"0123456789abcdef", b"0123456789abcdeg");
         coordinator.say(&Say::Go).unwrap();
         let error = agent.hear().err().unwrap().to_string();
-        assert_eq!(error, "the other side has another secret");
+        assert_eq!(error, "authentication failed: secret mismatch");
         assert!(!coordinator.is_gone());
         drop(agent);
         assert!(coordinator.is_gone());
         let error = coordinator.hear().err().unwrap().to_string();
-        assert!(error.contains("is its secret the same?"), "{error}");
+        assert!(error.contains("check that the secrets match"), "{error}");
     }
 
     #[test]

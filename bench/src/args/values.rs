@@ -33,7 +33,7 @@ impl FromStr for Target {
             "nats" => (Speech::Nats, false, false),
             "centrifugo" => (Speech::Centrifugo, true, false),
             other => {
-                return Err(format!("{other}:// is not spoken here; wanted tcp, tls, ws or wss"));
+                return Err(format!("unsupported scheme {other}://; expected tcp, tls, ws or wss"));
             }
         };
         let (authority, path) = match rest.split_once('/') {
@@ -45,7 +45,7 @@ impl FromStr for Target {
         for authority in &authorities {
             let (host, port) = authority.rsplit_once(':').ok_or("the port is missing")?;
             if host.is_empty() || port.parse::<u16>().is_err() {
-                return Err("wanted HOST:PORT".to_owned());
+                return Err("expected HOST:PORT".to_owned());
             }
         }
         Ok(Target { speech, ws, tls, authorities, path })
@@ -112,10 +112,10 @@ impl FromStr for Sizes {
         for part in text.split(',') {
             let (size, share) = part.split_once(':').unwrap_or((part, "1"));
             let share = share.parse::<u32>().ok().filter(|share| *share > 0);
-            let share = share.ok_or("the share after a colon is a whole number from 1 on")?;
+            let share = share.ok_or("the weight after a colon must be a positive integer")?;
             let size = payload_size(size)?;
             if sizes.iter().any(|(known, _)| *known == size) {
-                return Err(format!("{size} is there twice"));
+                return Err(format!("duplicate size {size}"));
             }
             sizes.push((size, share.into()));
         }
@@ -147,7 +147,7 @@ impl FromStr for Addresses {
 
     fn from_str(text: &str) -> Result<Addresses, String> {
         let address =
-            |text: &str| text.trim().parse::<IpAddr>().map_err(|_| format!("{text} is no address"));
+            |text: &str| text.trim().parse::<IpAddr>().map_err(|_| format!("invalid IP address {text}"));
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         let number = |address| match address {
             IpAddr::V4(address) => u128::from(address.to_bits()),
@@ -156,7 +156,7 @@ impl FromStr for Addresses {
         let (first, last) = (address(first)?, address(last)?);
         let (from, to) = (number(first), number(last));
         if first.is_ipv4() != last.is_ipv4() || from > to || to - from >= ADDRESSES_MAX {
-            return Err(format!("wanted FIRST-LAST with at most {ADDRESSES_MAX} addresses"));
+            return Err(format!("expected FIRST-LAST with at most {ADDRESSES_MAX} addresses"));
         }
         let each = (from..=to).map(|bits| match first {
             IpAddr::V4(_) => IpAddr::V4(u32::try_from(bits).unwrap_or(0).into()),
@@ -174,7 +174,7 @@ impl FromStr for Cpus {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Cpus, String> {
-        let number = |text: &str| text.parse::<usize>().map_err(|_| "wanted 1 or 0,2-3".to_owned());
+        let number = |text: &str| text.parse::<usize>().map_err(|_| "expected a CPU list such as 1 or 0,2-3".to_owned());
         let mut cpus = Vec::new();
         for part in text.split(',') {
             match part.split_once('-') {
@@ -182,7 +182,7 @@ impl FromStr for Cpus {
                 Some((first, last)) => cpus.extend(number(first)?..=number(last)?.min(4095)),
             }
         }
-        if cpus.is_empty() { Err("no processor".to_owned()) } else { Ok(Cpus(cpus)) }
+        if cpus.is_empty() { Err("empty CPU list".to_owned()) } else { Ok(Cpus(cpus)) }
     }
 }
 
@@ -190,20 +190,20 @@ impl FromStr for Cpus {
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let cut = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
     let (number, unit) = text.split_at(cut);
-    let number: f64 = number.parse().map_err(|_| "wanted 500ms, 10s, 2m, 1h".to_owned())?;
+    let number: f64 = number.parse().map_err(|_| "expected a duration such as 500ms, 10s, 2m or 1h".to_owned())?;
     let unit = match unit {
         "ms" => 0.001,
         "" | "s" => 1.0,
         "m" => 60.0,
         "h" => 3600.0,
-        _ => return Err("the unit is not ms, s, m or h".to_owned()),
+        _ => return Err("the unit must be ms, s, m or h".to_owned()),
     };
     Duration::try_from_secs_f64(number * unit).map_err(|error| error.to_string())
 }
 
 pub(crate) fn positive(text: &str) -> Result<usize, String> {
     match text.replace('_', "").parse() {
-        Ok(0) | Err(_) => Err("wanted a number from 1 on".to_owned()),
+        Ok(0) | Err(_) => Err("expected a positive integer".to_owned()),
         Ok(n) => Ok(n),
     }
 }
@@ -211,14 +211,14 @@ pub(crate) fn positive(text: &str) -> Result<usize, String> {
 pub(crate) fn payload_size(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(n) if n <= 700_000 => Ok(n),
-        Ok(_) | Err(_) => Err("wanted a number up to 700000, which fits a frame".to_owned()),
+        Ok(_) | Err(_) => Err("expected at most 700000 bytes, to fit in one frame".to_owned()),
     }
 }
 
 pub(crate) fn rate(text: &str) -> Result<f64, String> {
     match text.replace('_', "").parse::<f64>() {
         Ok(n) if n > 0.0 && n <= 1e8 => Ok(n),
-        Ok(_) | Err(_) => Err("wanted messages per second, above 0".to_owned()),
+        Ok(_) | Err(_) => Err("expected a positive rate per second".to_owned()),
     }
 }
 

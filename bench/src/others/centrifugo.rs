@@ -113,7 +113,7 @@ impl Centrifugo {
             rest = after;
         }
         if rest.len() > OBJECT_SIZE_MAX {
-            return Err(Closed::Protocol("an object without end".to_owned()));
+            return Err(Closed::Protocol("JSON object exceeds the size limit".to_owned()));
         }
         self.held = rest.to_vec();
         Ok(())

@@ -110,12 +110,12 @@ impl Nats {
 /// Parses the first operation and returns it with the remaining bytes, or `None` if it is
 /// incomplete.
 fn next(bytes: &[u8]) -> Result<Option<(Said<'_>, &[u8])>, Closed> {
-    let bad = |what: &str| Closed::Protocol(format!("that is not NATS: {what}"));
+    let bad = |what: &str| Closed::Protocol(format!("invalid NATS input: {what}"));
     let Some(end) = memmem::find(bytes, b"\r\n") else {
-        return if bytes.len() > LINE_MAX { Err(bad("a line without end")) } else { Ok(None) };
+        return if bytes.len() > LINE_MAX { Err(bad("line too long")) } else { Ok(None) };
     };
     let line = bytes.get(..end).and_then(|line| str::from_utf8(line).ok());
-    let line = line.ok_or_else(|| bad("no text"))?;
+    let line = line.ok_or_else(|| bad("invalid UTF-8"))?;
     let rest = bytes.get(end + 2..).unwrap_or_default();
     let (verb, words) = line.split_once(' ').unwrap_or((line, ""));
     let said = match verb {

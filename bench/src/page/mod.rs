@@ -80,7 +80,7 @@ fn verdict(shown: &Shown<'_>, is_named: bool) -> String {
 
 fn figures(shown: &[Shown<'_>]) -> String {
     let reports: Vec<&Value> = shown.iter().map(|one| one.report).collect();
-    let mut table = String::from("<h2>Figures</h2><table><tr><th>");
+    let mut table = String::from("<h2>Results</h2><table><tr><th>");
     for one in shown {
         let name = if shown.len() > 1 { escape(&one.name) } else { String::new() };
         let _ = write!(table, "<th>{name}");
@@ -98,7 +98,7 @@ fn figures(shown: &[Shown<'_>]) -> String {
     let has_rounds = reports.iter().any(|report| {
         report.get("rounds").and_then(Value::as_array).is_some_and(|rounds| rounds.len() > 1)
     });
-    let noise = "<p>Medians of equal runs with their noise, which is half the range.</p>";
+    let noise = "<p>Medians of repeated runs, ± half the range.</p>";
     table + "</table>" + if has_rounds { noise } else { "" }
 }
 
@@ -140,12 +140,12 @@ fn charts(shown: &[Shown<'_>]) -> String {
     [
         over_time("Messages per second", "/s", false, &rates),
         over_time(
-            "Latency of SENDACKs, by the moment at which messages were due",
+            "SENDACK latency by scheduled send time",
             "ms",
             true,
             &latencies,
         ),
-        chart("How many messages were faster", axes, &curves),
+        chart("Latency percentiles", axes, &curves),
     ]
     .concat()
 }

@@ -20,7 +20,7 @@ pub(crate) fn day(mut report: Report, counts: &Counts, reads: &[(&'static str, C
         let answer = called.latency.summary();
         let late = called.planned - answer.count - called.failed;
         report.lines.push(format!(
-            "{:<11}{name}: {} of {} answered, {} failed, {late} too late to be made",
+            "{:<11}{name}: {} of {} succeeded, {} failed, {late} not offered",
             if place == 0 { "reads" } else { "" },
             thousands(answer.count),
             thousands(called.planned),

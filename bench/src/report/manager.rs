@@ -88,7 +88,7 @@ impl Loaded {
                 Some(format!(", {:.2} ms per {name}", self.cost_ms(visit, place)?))
             });
             let costs: String = costs.collect();
-            lines.push(format!("cpu        pid {pid}: {cores:.3} cores while nobody looks{costs}"));
+            lines.push(format!("cpu        pid {pid}: {cores:.3} cores at baseline{costs}"));
         }
         lines
     }

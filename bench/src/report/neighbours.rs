@@ -111,7 +111,7 @@ pub(crate) fn neighbours(
     ));
     let mut failures = verdict(&all, tally, args.pairs.promises);
     if disturbed.counts.acked == 0 {
-        failures.push("no SENDACK came in the disturbed phase".to_owned());
+        failures.push("no send was acknowledged in the disturbed phase".to_owned());
     }
     failures.extend(fared.failures);
     let [p50, p90, p99, p999, max] = ratios;
@@ -209,13 +209,13 @@ impl Fared {
         let late = planned - answer.count - failed;
         let found = if *items == 0 { String::new() } else { format!(", {} found", each(*items)) };
         let line = format!(
-            "{name:<11}{} of {planned} calls answered, {failed} failed{because}, {late} too late to be made; \
+            "{name:<11}{} of {planned} requests succeeded, {failed} failed{because}, {late} not offered; \
              {} B{found} each",
             answer.count,
             each(*bytes),
         );
         let failures = match answer.count {
-            0 => vec![format!("{name}: no call was answered{because}")],
+            0 => vec![format!("{name}: no request succeeded{because}")],
             _ => Vec::new(),
         };
         let json = json!({
@@ -226,7 +226,7 @@ impl Fared {
             "bytes": bytes,
             "items": items,
         });
-        Fared { rows: vec![("answer", answer)], line, json, failures }
+        Fared { rows: vec![("response", answer)], line, json, failures }
     }
 }
 
@@ -248,13 +248,13 @@ mod tests {
         let mut called = Called::new().unwrap();
         (called.planned, called.failed, called.why) = (3, 3, Some("busy".to_owned()));
         let fared = Fared::calls("status", &called);
-        assert_eq!(fared.failures, ["status: no call was answered (the first: busy)"]);
+        assert_eq!(fared.failures, ["status: no request succeeded (the first: busy)"]);
         (called.planned, called.bytes, called.items) = (6, 6_000, 40);
         called.latency.record(1);
         called.latency.record(1);
         let fared = Fared::calls("status", &called);
         assert!(fared.failures.is_empty());
-        let line = "2 of 6 calls answered, 3 failed (the first: busy), 1 too late to be made; \
+        let line = "2 of 6 requests succeeded, 3 failed (the first: busy), 1 not offered; \
                     3,000 B, 20 found each";
         assert_eq!(fared.line, format!("status     {line}"));
     }

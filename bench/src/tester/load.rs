@@ -91,7 +91,7 @@ impl Running {
             let result = load.run(&common, size);
             load.end(result);
         };
-        std::thread::Builder::new().name("load".into()).spawn(run).context("no thread for it")?;
+        std::thread::Builder::new().name("load".into()).spawn(run).context("spawn the load thread")?;
         Ok(running)
     }
 
@@ -192,8 +192,8 @@ impl Running {
         state.stats =
             Stats { send_rate: 0, send_bytes_rate: 0, recv_rate: 0, recv_bytes_rate: 0, ..nothing };
         match &state.failure {
-            None => crate::tell("the test has ended"),
-            Some(failure) => crate::tell(&format!("the test has failed: {failure}")),
+            None => crate::tell("test finished"),
+            Some(failure) => crate::tell(&format!("test failed: {failure}")),
         }
     }
 

@@ -69,7 +69,7 @@ struct Info<'a> {
 pub(crate) fn tester(args: TesterArgs) -> anyhow::Result<()> {
     let listener =
         TcpListener::bind(&args.listen).with_context(|| format!("listen on {}", args.listen))?;
-    crate::tell(&format!("waits for managers on http://{}", listener.local_addr()?));
+    crate::tell(&format!("listening for managers on http://{}", listener.local_addr()?));
     answer(&listener, args)
 }
 
@@ -81,13 +81,13 @@ pub fn serve(listener: &TcpListener, words: impl Iterator<Item = OsString>) -> a
     match understand(words).map_err(anyhow::Error::msg)? {
         Command::Tester(args) => answer(listener, args),
         Command::Run(_) | Command::Compare(_) | Command::Agent(_) | Command::GroupWorker => {
-            bail!("that is no tester")
+            bail!("expected the tester subcommand")
         }
     }
 }
 
 fn answer(listener: &TcpListener, args: TesterArgs) -> anyhow::Result<()> {
-    ensure!(args.common.threads == 1, "a tester puts its load on from one thread");
+    ensure!(args.common.threads == 1, "tester does not support --threads");
     let no = format!("{}-{}", machine::name(), listener.local_addr()?.port());
     let tester = Tester { args, no, machine: Machine::default(), last: Mutex::default() };
     http::serve(listener, &|request| {
@@ -101,7 +101,7 @@ fn answer(listener: &TcpListener, args: TesterArgs) -> anyhow::Result<()> {
 impl Tester {
     fn answer(&self, request: &Request) -> anyhow::Result<Answer> {
         // Prevent cross-site requests: any web page can reach a loopback listener.
-        ensure!(!request.is_from_page, "pages of browsers can't ask a tester");
+        ensure!(!request.is_from_page, "browser requests are not allowed");
         let body = match (request.method.as_str(), request.path.as_str()) {
             ("POST", "/v1/exchange") => self.meet(&read(&request.body)?)?,
             ("GET", "/v1/systemInfo") => serde_json::to_value(self.info(&request.host))?,
@@ -124,13 +124,13 @@ impl Tester {
         let is_it = common.all_http().any(|known| authority(known) == authority(&asked.server));
         ensure!(
             is_it,
-            "this tester puts load on {} only, and you are {}: if that is the same server, start it with --http {},{}",
+            "this tester targets {}, not {}; if both are the same server, restart the tester with --http {},{}",
             common.http(),
             asked.server,
             common.http(),
             authority(&asked.server),
         );
-        crate::tell(&format!("{} may ask for load", asked.server));
+        crate::tell(&format!("accepted server {}", asked.server));
         Ok(json!({ "id": self.no }))
     }
 
@@ -160,14 +160,14 @@ impl Tester {
     fn start(&self, task: Task) -> anyhow::Result<Value> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let is_busy = last.as_ref().is_some_and(|running| !running.has_ended());
-        ensure!(!is_busy, "a test is under way: stop it first");
+        ensure!(!is_busy, "a test is already running; stop it first");
         *last = Some(Running::start(&self.args, task)?);
         Ok(json!({}))
     }
 
     fn stop(&self) -> anyhow::Result<Value> {
         let running = self.last().filter(|running| !running.has_ended());
-        running.context("no test is under way")?.stop();
+        running.context("no test is running")?.stop();
         Ok(json!({}))
     }
 
@@ -181,7 +181,7 @@ impl Tester {
 }
 
 fn read<'a, T: Deserialize<'a>>(body: &'a [u8]) -> anyhow::Result<T> {
-    serde_json::from_slice(body).context("the body is not what was expected")
+    serde_json::from_slice(body).context("invalid request body")
 }
 
 /// Extracts the host and port from a URL.

@@ -86,25 +86,25 @@ impl Task {
 
     /// Rejects inconsistent tasks and those above the tester's limits.
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        ensure!((1..=ONLINE_MAX).contains(&self.online), "online has to be from 1 to {ONLINE_MAX}");
+        ensure!((1..=ONLINE_MAX).contains(&self.online), "online must be between 1 and {ONLINE_MAX}");
         let pairs = self.pairs();
-        ensure!(pairs.count == 0 || self.online > 1, "pairs need two people online");
+        ensure!(pairs.count == 0 || self.online > 1, "pairs require at least two online users");
         let mut chats = pairs.count;
         let mut all_members = 0usize;
         for group in self.groups() {
             let Subscribers { count, online } = group.members();
-            ensure!(matches!(group.kind, 0 | 2), "type has to be 2: only groups can be tested");
+            ensure!(matches!(group.kind, 0 | 2), "type must be 2: only groups can be tested");
             ensure!(
                 online <= count.min(self.online),
-                "a group can't have more members online than members, or than people are online"
+                "a group's online count exceeds its member count or the number of online users"
             );
-            ensure!(online > 0 || group.msg_rate == 0, "nobody online writes to a group");
+            ensure!(online > 0 || group.msg_rate == 0, "a group with a message rate needs an online member");
             chats = chats.saturating_add(group.count);
             all_members = all_members.saturating_add(group.count.saturating_mul(count));
         }
         ensure!(chats <= CHATS_MAX, "more than {CHATS_MAX} groups and pairs");
         ensure!(all_members <= MEMBERS_MAX, "more than {MEMBERS_MAX} members in all groups");
-        ensure!(self.rate() <= RATE_MAX, "more than {RATE_MAX} messages a second in all");
+        ensure!(self.rate() <= RATE_MAX, "more than {RATE_MAX} messages per second in total");
         Ok(())
     }
 
@@ -301,21 +301,21 @@ mod tests {
     #[test]
     fn what_makes_no_sense_is_named() {
         for (json, told) in [
-            ("{}", "online has to be from 1"),
-            (r#"{"online":4000000000}"#, "online has to be from 1"),
-            (r#"{"online":1,"p2p":{"count":1,"msg_rate":1}}"#, "two people"),
+            ("{}", "online must be between 1"),
+            (r#"{"online":4000000000}"#, "online must be between 1"),
+            (r#"{"online":1,"p2p":{"count":1,"msg_rate":1}}"#, "two online users"),
             (r#"{"online":9,"p2p":{"count":4000000000,"msg_rate":1}}"#, "groups and pairs"),
-            (r#"{"online":9,"channels":[{"count":1,"type":1}]}"#, "type has to be 2"),
-            (r#"{"online":9,"channels":[{"count":1,"msg_rate":1}]}"#, "nobody online"),
+            (r#"{"online":9,"channels":[{"count":1,"type":1}]}"#, "type must be 2"),
+            (r#"{"online":9,"channels":[{"count":1,"msg_rate":1}]}"#, "needs an online member"),
             (
                 r#"{"online":9,"channels":[{"count":1,"subscriber":{"count":20,"online":10}}]}"#,
-                "more members online",
+                "online count exceeds",
             ),
             (
                 r#"{"online":9,"channels":[{"count":10000,"subscriber":{"count":10000}}]}"#,
                 "members in all groups",
             ),
-            (r#"{"online":9,"p2p":{"count":9,"msg_rate":4000000000}}"#, "messages a second"),
+            (r#"{"online":9,"p2p":{"count":9,"msg_rate":4000000000}}"#, "messages per second"),
         ] {
             let error = task(json).check().unwrap_err().to_string();
             assert!(error.contains(told), "{json}: {error}");

@@ -88,7 +88,7 @@ fn a_run_leaves_a_page_a_table_and_what_others_are_compared_with() {
     compare(&format!("--html {}", file("both.html"))).unwrap();
     let page = std::fs::read_to_string(file("both.html")).unwrap();
     assert!(page.contains("-99.9 % worse") && page.contains("b.json sendack"), "{page}");
-    assert_eq!(compare("--strict").unwrap_err().to_string(), "worse than before: acked");
+    assert_eq!(compare("--strict").unwrap_err().to_string(), "regressions: acked");
     std::fs::write(file("b.json"), "no report").unwrap();
-    assert!(compare("").unwrap_err().to_string().ends_with("b.json is no report of --json"));
+    assert!(compare("").unwrap_err().to_string().ends_with("b.json is not a --json report"));
 }

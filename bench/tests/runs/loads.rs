@@ -105,7 +105,7 @@ fn everybody_comes_back_and_gets_what_was_missed() {
     let (verdict, json) = bench(&server, line);
     assert_eq!(
         verdict.unwrap_err(),
-        "3 people did not get all that they had missed: 2 of 3 messages came"
+        "3 users did not receive all missed messages: received 2 of 3 messages"
     );
     assert_eq!(json["check"]["short"], 3);
 }
@@ -124,8 +124,8 @@ fn streams_are_read_along_and_stand_in_the_history() {
         assert_eq!(json["check"]["looked_up"], 3);
     }
     for (fault, told) in [
-        (Fault::LoseSome, "1 events were answered and never came to the reader"),
-        (Fault::ForgetSome, "3 answers do not stand in the history as they were written"),
+        (Fault::LoseSome, "1 events were acknowledged and never delivered"),
+        (Fault::ForgetSome, "3 streams are missing or altered in the history"),
     ] {
         let server = StandIn::start(fault);
         let (verdict, json) =

@@ -39,7 +39,7 @@ fn several_generators_put_one_load_on() {
     let stranger = start(b"a secret of others");
     let nobody = Closed::new();
     for (agents, told) in [
-        (stranger.to_string(), "is its secret the same?"),
+        (stranger.to_string(), "check that the secrets match"),
         (nobody.authority(), "refused"),
         (one.to_string(), "fewer pairs of connections than agents"),
     ] {
@@ -49,7 +49,7 @@ fn several_generators_put_one_load_on() {
         assert!(error.contains(told) && !error.contains('\n'), "{error}");
     }
     let (verdict, _) = bench(&server, &format!("idle --target TCP --agents {one}"));
-    assert_eq!(verdict.unwrap_err(), "agents know send and fanout");
+    assert_eq!(verdict.unwrap_err(), "agents support only send and fanout");
 }
 
 /// Starts a tester for the server on these ports. Returns its address and a request function.
@@ -80,7 +80,7 @@ fn a_tester_that_is_stopped_connects_nobody_more() {
     assert_eq!(ask("/v1/stress/start", Some(json!({ "online": 10 }))).0, 200);
     assert_eq!(ask("/v1/systemInfo", None).1["status"], 2);
     assert_eq!(ask("/v1/stress/stop", Some(json!({}))).0, 200);
-    eventually("it ends", || ask("/v1/systemInfo", None).1["status"] == 1);
+    eventually("the test to stop", || ask("/v1/systemInfo", None).1["status"] == 1);
 }
 
 #[test]
@@ -106,14 +106,14 @@ fn a_manager_has_a_tester_put_load_on() {
     assert!(status == 400 && told["msg"].as_str().unwrap().contains("online"), "{told}");
     assert_eq!(ask("/v1/stress/start", Some(task.clone())).0, 200);
     let (status, told) = ask("/v1/stress/start", Some(task));
-    assert!(status == 400 && told["msg"].as_str().unwrap().contains("under way"), "{told}");
-    eventually("figures come", || ask("/v1/stress/report", None).1["send_success"] != 0);
+    assert!(status == 400 && told["msg"].as_str().unwrap().contains("already running"), "{told}");
+    eventually("the first statistics", || ask("/v1/stress/report", None).1["send_success"] != 0);
     let (_, info) = ask("/v1/systemInfo", None);
     assert_eq!((&info["status"], &info["task"]["online"]), (&json!(2), &json!(10)));
     let (_, report) = ask("/v1/stress/report", None);
     assert_eq!((&report["online"], &report["offline"]), (&json!(10), &json!(0)));
     assert_eq!(ask("/v1/stress/stop", Some(json!({}))).0, 200);
-    eventually("it ends", || ask("/v1/systemInfo", None).1["status"] == 1);
+    eventually("the test to stop", || ask("/v1/systemInfo", None).1["status"] == 1);
     let (status, told) = ask("/v1/stress/stop", Some(json!({})));
     assert!(status == 400 && told["msg"].as_str().unwrap().contains("no test"), "{told}");
     let (_, report) = ask("/v1/stress/report", None);

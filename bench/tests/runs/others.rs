@@ -14,7 +14,7 @@ fn fan_out_of_other_servers_is_measured_and_proved_the_same_way() {
         for (flaw, told) in [
             (Flaw::None, Ok(())),
             (Flaw::Lose, Err("12 messages were acknowledged and never delivered")),
-            (Flaw::Double, Err("360 RECVs or SENDACKs were doubled")),
+            (Flaw::Double, Err("360 RECVs or SENDACKs were duplicated")),
             (Flaw::Swap, Err("360 RECVs were out of order")),
         ] {
             let port = start(kind, flaw);
@@ -31,5 +31,5 @@ fn fan_out_of_other_servers_is_measured_and_proved_the_same_way() {
     }
     let line = format!("send --target nats://127.0.0.1:{} -n 2", nats::start(Flaw::None));
     let (verdict, _) = bench_alone(&server, &line);
-    assert_eq!(verdict.unwrap_err(), "other servers are for fanout, without agents");
+    assert_eq!(verdict.unwrap_err(), "NATS and Centrifugo targets support only fanout, without agents");
 }

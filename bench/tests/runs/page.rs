@@ -18,6 +18,6 @@ fn the_benchmarks_are_those_of_their_data() {
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     assert!(
         fs::read_to_string(&made).unwrap() == page,
-        "make the page anew: bench/turns.py --json docs/benchmarks.json --page docs/benchmarks.md"
+        "regenerate the page: bench/turns.py --json docs/benchmarks.json --page docs/benchmarks.md"
     );
 }

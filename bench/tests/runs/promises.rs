@@ -8,7 +8,7 @@ fn broken_promises_fail_the_run() {
     for (fault, strict, words) in [
         (Fault::LoseSome, "", "acknowledged and never delivered"),
         (Fault::WrongKey, "", "wrong key"),
-        (Fault::Double, "", "12 RECVs or SENDACKs were doubled"),
+        (Fault::Double, "", "12 RECVs or SENDACKs were duplicated"),
         (Fault::StoreTwice, "", "12 messages were stored more than once"),
         (Fault::ForgetSome, "--prove 1000", "acknowledged messages are not in the history"),
     ] {
@@ -45,5 +45,5 @@ fn what_has_been_asked_for_and_cannot_be_proved_fails_the_run() {
     assert_eq!(verdict, Ok(()), "{json:#}");
     assert!(json["history"]["why"].as_str().unwrap().contains("refused"), "{json:#}");
     let (verdict, _) = bench_alone(&server, &format!("{line} --prove 5"));
-    assert!(verdict.unwrap_err().contains("the history is not to be seen"));
+    assert!(verdict.unwrap_err().contains("failed to read history"));
 }

@@ -99,7 +99,7 @@ fn servers_that_refuse_or_are_not_there_get_one_line() {
     let (verdict, _) = bench(&server, "send --target TCP -n 2");
     let told = verdict.unwrap_err();
     assert!(
-        told.contains("CONNECT was refused: wrong token, or a reserved uid (reason 2)"),
+        told.contains("CONNECT was rejected: invalid token or reserved uid (reason 2)"),
         "{told}"
     );
     assert!(!told.contains('\n'));

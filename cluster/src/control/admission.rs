@@ -43,12 +43,12 @@ pub fn admit(
     let id = caller.node.0;
     let stranger = |text: String| Err(Refused::Stranger(text));
     if !(1..=1023).contains(&id) {
-        return stranger(format!("node id {id} is not within 1 to 1023"));
+        return stranger(format!("node ID {id} is outside the range 1 to 1023"));
     }
     let is_member = metadata.nodes.contains_key(&caller.node);
     if metadata.cluster_id == 0 {
         if caller.is_peer {
-            return Err(Refused::Later(format!("node {} belongs to no cluster yet", own.node.0)));
+            return Err(Refused::Later(format!("node {} has not joined a cluster yet", own.node.0)));
         }
         let is_invited = own.members.iter().any(|(node, _)| *node == caller.node);
         if is_invited || own.seed.is_some() {
@@ -62,12 +62,12 @@ pub fn admit(
     if caller.cluster_id == 0 {
         if caller.is_peer {
             return Err(Refused::Later(format!(
-                "node {id} is no member yet: it has to ask to be taken in"
+                "node {id} is not a member yet: it must join first"
             )));
         }
         if !is_member && own.addr.is_none() {
             return stranger(format!(
-                "node {} has no cluster.serverAddr (WK_CLUSTER_SERVERADDR), so nobody can join it",
+                "node {} cannot accept joins: cluster.serverAddr (WK_CLUSTER_SERVERADDR) is not set",
                 own.node.0
             ));
         }
@@ -83,7 +83,7 @@ pub fn admit(
     }
     if !positions.bears(caller.node, caller.seen) && caller.is_peer {
         return Err(Refused::Later(format!(
-            "the disk of node {} does not hold what it held before: its replicas are being set back first",
+            "data directory rollback detected on node {}: its replicas must give up their votes first",
             own.node.0
         )));
     }
@@ -157,7 +157,7 @@ mod tests {
     fn before_there_is_a_cluster_those_of_the_list_may_ask_and_nobody_has_links() {
         let nothing = Metadata::default();
         assert_eq!(judge(&nothing, 2, 0, false, false), Ok(()));
-        assert_eq!(judge(&nothing, 2, 9, false, false), Ok(()), "it has one already");
+        assert_eq!(judge(&nothing, 2, 9, false, false), Ok(()), "the peer already has a cluster");
         refused(&judge(&nothing, 3, 0, false, false), "cluster.initNodes");
         refused(&judge(&nothing, 5_000, 0, false, false), "1 to 1023");
         later(&judge(&nothing, 2, 0, false, true));

@@ -38,9 +38,7 @@ const INTRODUCE_MAX: Duration = Duration::from_secs(1);
 
 /// Shown by a node that stopped just after joining, if its initial node list names no member of
 /// that cluster.
-const FOREIGN_LIST: &str = "a cluster has taken this node in before it stopped, and the nodes of cluster.initNodes belong \
-                            to none: name one of its members by cluster.seed (WK_CLUSTER_SEED), or start on an empty \
-                            directory to begin another cluster";
+const FOREIGN_LIST: &str = "this node joined a cluster before it stopped, but no node in cluster.initNodes belongs to one: set cluster.seed (WK_CLUSTER_SEED) to a member, or start on an empty directory to bootstrap a new cluster";
 
 /// The first shard's decision, which all shards act on.
 #[derive(Clone, Debug)]
@@ -434,7 +432,7 @@ impl Control {
             let request = ControlRequest::Introduce { own: own.clone() };
             let heard = match self.ask_at(addr.clone(), &request, INTRODUCE_MAX).await {
                 Ok((other, _)) if other != *node => Heard::Nothing(format!(
-                    "node {} answers there: check the ids and addresses of cluster.initNodes",
+                    "the address belongs to node {}: check the IDs and addresses in cluster.initNodes",
                     other.0
                 )),
                 Ok((_, ControlResponse::Introduced { own })) => Heard::Introduced(own),
@@ -449,11 +447,7 @@ impl Control {
     async fn found(&self, birth: Birth, nodes: Vec<(NodeId, String)>) -> Result<Start, String> {
         let replica_count = self.settings().replicas(nodes.len());
         let nodes: Vec<_> = nodes.into_iter().map(|(node, addr)| (node.0, addr)).collect();
-        tracing::info!(
-            "a new cluster, {:016x}, begins with {} node(s)",
-            birth.cluster_id,
-            nodes.len()
-        );
+        tracing::info!(cluster_id = %format!("{:016x}", birth.cluster_id), nodes = nodes.len(), "bootstrapping a new cluster");
         let founding = Founding { birth, nodes, replica_count };
         let kept = founding.clone();
         let alone_in = (kept.nodes.len() == 1).then_some(kept.birth.cluster_id);
@@ -472,18 +466,14 @@ impl Control {
 fn missed(own: NodeId, member: NodeId) -> String {
     let (own, member) = (own.0, member.0);
     format!(
-        "node {member} takes this node for a member of its cluster, and the directory here is empty. To take part again \
-         and get its data from the others, start with cluster.seed (WK_CLUSTER_SEED) {member}@HOST:PORT. To begin a new \
-         cluster, remove this node from that one first: `jindou cluster remove {own}` there"
+        "node {member} lists this node as a member of its cluster, but the data directory is empty. To rejoin and replicate the data, set cluster.seed (WK_CLUSTER_SEED) to {member}@HOST:PORT. To bootstrap a new cluster, first run `jindou cluster remove {own}` on the old one"
     )
 }
 
 /// The fatal error of a single-node data directory that meets another member of its cluster.
 pub(super) fn old_copy(other: NodeId) -> String {
     format!(
-        "node {} belongs to the same cluster, and the disk of this node knows no other node: it is an old copy, of the \
-         time when this node was alone. Start it on an empty directory, and it gets everything from the others. (If \
-         node {} was removed from the cluster, stop that one instead.)",
+        "node {} belongs to the same cluster, but this data directory lists no other node: it is an outdated copy from before the cluster grew. Start this node on an empty directory to replicate the data from the others. (If node {} was removed from the cluster, stop that node instead.)",
         other.0, other.0
     )
 }

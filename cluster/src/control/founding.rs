@@ -110,8 +110,7 @@ pub(super) fn slots_to_take(
     let mut wanted = fixed.iter().copied();
     match (wanted.next(), wanted.next()) {
         (Some(_), Some(_)) => Err(format!(
-            "the nodes to which this one is to belong are of different clusters: they share their slots among {fixed:?} Raft \
-             groups"
+            "the configured peers belong to different clusters: their Raft group counts are {fixed:?}"
         )),
         (Some(count), None) => Ok(Some(count).filter(|count| *count != own)),
         (None, _) => Ok(open.max().filter(|count| *count > own)),
@@ -232,8 +231,7 @@ fn missing<'a>(
     let silent: Vec<String> = others.filter_map(silent).collect();
     (!silent.is_empty()).then(|| {
         format!(
-            "waiting for {}: a new cluster begins when every node of cluster.initNodes has said that it is empty. \
-             To begin without a node that has no data, take it out of the list on all others",
+            "waiting for {}: bootstrap requires every node in cluster.initNodes to report an empty data directory. To bootstrap without a node that has no data, take it out of the list on all other nodes",
             silent.join(", ")
         )
     })
@@ -311,7 +309,7 @@ mod tests {
         };
         waits(&decide(6), &["node 2", "cluster.slotCount"]);
         assert!(matches!(decide(5), Decision::Agree(_)));
-        assert!(matches!(decide(0), Decision::Agree(_)), "an earlier release does not say");
+        assert!(matches!(decide(0), Decision::Agree(_)), "an earlier release sends no fingerprint");
     }
 
     #[test]
@@ -321,10 +319,10 @@ mod tests {
             slots_to_take(16, is_met, &others.iter().copied().collect())
         };
         assert_eq!(take(false, &[]), Ok(None));
-        assert_eq!(take(false, &[Open(8)]), Ok(None), "the other one takes ours");
+        assert_eq!(take(false, &[Open(8)]), Ok(None), "the peer adopts our count");
         assert_eq!(take(false, &[Open(32), Open(64)]), Ok(Some(64)));
         assert_eq!(take(false, &[Open(32), Fixed(8)]), Ok(Some(8)));
-        assert_eq!(take(true, &[Open(32)]), Ok(None), "it would go to and fro with that one");
+        assert_eq!(take(true, &[Open(32)]), Ok(None), "the count must not oscillate");
         assert!(take(true, &[Fixed(8)]).is_err() && take(false, &[Fixed(8), Fixed(64)]).is_err());
     }
 
@@ -364,7 +362,7 @@ mod tests {
         let alone = Introduction { members: vec![1], ..empty(1) };
         let listed = [(NodeId(1), "h:1".to_owned())];
         let decide = |agreed| decide(NodeId(1), &alone, agreed, &listed, &BTreeMap::new());
-        let Decision::Agree(birth) = decide(None) else { panic!("it is alone") };
+        let Decision::Agree(birth) = decide(None) else { panic!("expected agreement") };
         assert_eq!(decide(Some(&birth)), Decision::Found(birth));
     }
 }

@@ -17,7 +17,7 @@ impl Control {
     /// Joins through a member. The error is operator-facing.
     pub(super) async fn join_at(&self, node: NodeId, addr: String) -> Result<(), String> {
         let request = self.join_request(true, 0);
-        let asking = format!("asking node {} at {addr} to be taken in", node.0);
+        let asking = format!("joining through node {} at {addr}", node.0);
         let response = self.ask_at(addr, &request, JOIN_MAX).await;
         let (_, response) = response.map_err(|reason| format!("{asking}: {reason}"))?;
         match response {
@@ -38,11 +38,11 @@ impl Control {
                 self.begin_anew_if_gone_back().await?;
                 // Must precede the next handshake.
                 self.follow_metadata();
-                tracing::info!("node {} has taken this node in", node.0);
+                tracing::info!(through = node.0, "joined the cluster");
                 Ok(())
             }
             ControlResponse::Failed { reason, .. } => Err(format!("{asking}: {reason}")),
-            _ => Err(format!("{asking}: it answered another question")),
+            _ => Err(format!("{asking}: unexpected response")),
         }
     }
 
@@ -87,19 +87,18 @@ impl Control {
                 founding.is_some_and(|founding| founding.nodes.contains(&(node.0, addr.clone())))
             });
         if is_recovering || !is_founded && !is_founder {
-            return ControlResponse::later("the cluster is being founded");
+            return ControlResponse::later("the cluster is bootstrapping");
         }
         let member = match known {
             None if !blank => {
                 return ControlResponse::refuse(format!(
-                    "node {} was removed from this cluster, which holds {} entries. What it still has on disk, \
-                     {entries} entries, is of no use to it: to join again, start it on an empty directory",
+                    "node {} was removed from this cluster, which holds {} entries. Its {entries} local entries cannot be reused: to rejoin, start it on an empty directory",
                     node.0,
                     self.entry_count().await
                 ));
             }
             None => {
-                tracing::info!("node {} at {addr} joins", node.0);
+                tracing::info!(node = node.0, %addr, "node is joining");
                 let created_at = self.host().now().unix_ms / 1_000;
                 Member { addr, api_url, status: Status::Joining, created_at }
             }
@@ -117,7 +116,7 @@ impl Control {
                 return self.joined();
             }
             Some(known) => {
-                tracing::info!("node {} is at {addr} now, its API at {api_url}", node.0);
+                tracing::info!(node = node.0, %addr, %api_url, "node address changed");
                 Member { addr, api_url, ..known }
             }
         };

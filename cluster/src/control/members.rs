@@ -59,7 +59,7 @@ impl Control {
             _ => false,
         };
         if !is_member && !is_own_join {
-            return ControlResponse::refuse(format!("node {} is no member", from.0));
+            return ControlResponse::refuse(format!("node {} is not a member", from.0));
         }
         match request {
             ControlRequest::HandOver
@@ -67,7 +67,7 @@ impl Control {
             | ControlRequest::IdTimes { .. }
             | ControlRequest::Recover
             | ControlRequest::RecoverShard => ControlResponse::refuse(
-                "a node does so when it finds out itself, and not when another wants it",
+                "this request is only accepted from the local node",
             ),
             ControlRequest::Here { .. }
             | ControlRequest::Addresses { .. }
@@ -76,7 +76,7 @@ impl Control {
             | ControlRequest::Hash { .. }
                 if has_secret && !is_proven =>
             {
-                ControlResponse::refuse(format!("node {} has not shown that it is one", from.0))
+                ControlResponse::refuse(format!("node {} is not authenticated", from.0))
             }
             ControlRequest::Here { addr } => {
                 self.note_address(from, addr);
@@ -101,7 +101,7 @@ impl Control {
                 ControlResponse::Introduced { own: self.introduction().await }
             }
             ControlRequest::Addresses { .. } | ControlRequest::Here { .. } => {
-                ControlResponse::refuse("it is this node itself")
+                ControlResponse::refuse("this request is only accepted from another node")
             }
             ControlRequest::Verify { slot } => self.on_verify(SlotId(slot)).await,
             ControlRequest::PauseApply { slot } => self.on_pause_apply(SlotId(slot)),
@@ -157,8 +157,7 @@ impl Control {
             }
             ControlRequest::Join { format, .. } if format < self.metadata().read(|m| m.format) => {
                 ControlResponse::refuse(
-                    "the nodes of the cluster write entries that this release can't read: it needs \
-                     theirs, or a later one",
+                    "the cluster uses an entry format that this release cannot read: upgrade to the cluster's release or a later one",
                 )
             }
             ControlRequest::Join { node, addr, api_url, blank, entries, .. } => {
@@ -183,14 +182,14 @@ impl Control {
             if !self.host().peers().is_empty()
                 && let (None, Some(missing)) = (self.outlook().await, self.outlook_without().await)
             {
-                tracing::warn!("this node takes a majority with it: {missing}");
+                tracing::warn!(reason = %missing, "stopping this node loses quorum");
             }
             self.note_positions().await;
         }
         let begin = Instant::now();
         let count = self.groups().hand_over().await;
         let (shard, took) = (self.host().shard().0, begin.elapsed());
-        tracing::info!(shard, "others lead {count} group(s) now, after {took:.0?}");
+        tracing::info!(shard, groups = count, elapsed = ?took, "transferred leadership");
         let control = self.clone();
         drop(Runtime::spawn(async move {
             loop {
@@ -206,7 +205,7 @@ impl Control {
         {
             *hops += 1;
             if *hops > HOPS_MAX {
-                return ControlResponse::later("the leader of group 0 is changing");
+                return ControlResponse::later("the metadata group's leader is changing");
             }
         }
         match self.host().router().leader(CLUSTER_SLOT) {
@@ -214,8 +213,8 @@ impl Control {
                 Box::pin(self.ask(leader, Place::Slot(CLUSTER_SLOT), request, LOOK_MAX * 5)).await
             }
             None => ControlResponse::later(match self.outlook().await {
-                Some(missing) => format!("the cluster takes no changes now: {missing}"),
-                None => "group 0 has no leader that this node knows".to_owned(),
+                Some(missing) => format!("the cluster cannot accept changes: {missing}"),
+                None => "the metadata group has no known leader".to_owned(),
             }),
         }
     }
@@ -232,7 +231,7 @@ impl Control {
                 .collect()
         });
         match members {
-            Err(id) => ControlResponse::later(format!("node {id} is not known here")),
+            Err(id) => ControlResponse::later(format!("unknown node {id}")),
             Ok(members) => match self.groups().change_voters(slot, &members).await {
                 Ok(()) => ControlResponse::Done,
                 Err(error) => ControlResponse::later(error.to_string()),
@@ -251,7 +250,7 @@ impl Control {
         let member = |member| node_entry(node, &member);
         let entry = match change {
             NodeChange::Leave if others == 0 => {
-                return ControlResponse::refuse("the last node can't leave the cluster");
+                return ControlResponse::refuse("cannot remove the last node of the cluster");
             }
             NodeChange::Leave => member(Member { status: Status::Leaving, ..known }),
             NodeChange::Stay if known.status == Status::Leaving => {
@@ -279,7 +278,7 @@ impl Control {
     ) -> ControlResponse {
         let reports = self.reports();
         let Some(group) = reports.iter().find(|group| group.slot == slot.0) else {
-            return ControlResponse::refuse("the node has no replica of the slot");
+            return ControlResponse::refuse("the node has no replica of the Raft group");
         };
         let range = match (after, before) {
             (Some(after), _) => {

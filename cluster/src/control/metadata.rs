@@ -138,7 +138,7 @@ impl Metadata {
                 } else if let Ok(member) = serde_json::from_slice(value) {
                     self.nodes.insert(node, member);
                 } else {
-                    tracing::error!("the entry of node {} in group 0 is not understood", node.0);
+                    tracing::error!(node = node.0, "failed to decode node entry in the metadata group");
                 }
             }
         }
@@ -342,7 +342,7 @@ mod tests {
         restarted.apply(ID_KEY, &number(7));
         restarted.expect(9, b"secret");
         let secret = restarted.read(|metadata| metadata.secret.clone());
-        assert_eq!(secret.as_deref(), Some(&b"secret"[..]), "it can prove that it was taken in");
+        assert_eq!(secret.as_deref(), Some(&b"secret"[..]), "the node can still authenticate");
         assert_eq!(is_in(&restarted), (9, false));
         for shared in [joined, restarted] {
             shared.apply(ID_KEY, &number(9));

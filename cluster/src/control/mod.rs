@@ -14,7 +14,7 @@
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "an answer of any other kind than the one asked for is a fault, whatever kinds there will be"
+    reason = "any response variant but the expected one is an error, including future variants"
 )]
 
 mod addresses;
@@ -198,8 +198,7 @@ impl Control {
         if self.record(|record| record.alone_in.is_some()) {
             if self.settings().members.is_empty() {
                 tracing::info!(
-                    "this node is not alone any more: list all nodes in its cluster.initNodes (WK_CLUSTER_INITNODES), and \
-                     it finds them also when it has lost its disk or they their addresses"
+                    "cluster is growing beyond one node; list all nodes in cluster.initNodes (WK_CLUSTER_INITNODES) so that this node can find them after a disk loss or address change"
                 );
             }
             self.keep_record(|record| record.alone_in = None).await?;
@@ -285,7 +284,7 @@ impl Control {
         match Runtime::timeout(time_max, asked).await {
             Ok(Ok(response)) => read_response(&response),
             Ok(Err(reason)) => ControlResponse::later(reason),
-            Err(_) => ControlResponse::later(format!("node {} does not answer", to.0)),
+            Err(_) => ControlResponse::later(format!("request to node {} timed out", to.0)),
         }
     }
 
@@ -299,7 +298,7 @@ impl Control {
         let asked = self.host().ask_address(addr, to_bytes(request));
         match Runtime::timeout(time_max, asked).await {
             Ok(answered) => answered.map(|(node, response)| (node, read_response(&response))),
-            Err(_) => Err("it does not answer".to_owned()),
+            Err(_) => Err("request timed out".to_owned()),
         }
     }
 
@@ -330,7 +329,7 @@ impl Control {
         match self.request(Target::Slot(CLUSTER_SLOT), request).await {
             Reply::Done => Ok(()),
             Reply::Failed(failure) => Err(failure.to_string()),
-            _ => Err("the shard answered another question".to_owned()),
+            _ => Err("unexpected reply from the shard".to_owned()),
         }
     }
 

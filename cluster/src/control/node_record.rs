@@ -91,10 +91,10 @@ impl Groups {
             Ok(Outcome::Log(log)) => {
                 let record = log.vote.as_deref().map(serde_json::from_slice).transpose();
                 record.map_err(|error| {
-                    format!("what this node has kept of itself is damaged: {error}")
+                    format!("the node record is corrupt: {error}")
                 })
             }
-            Ok(other) => Err(format!("the log gave another answer: {other:?}")),
+            Ok(other) => Err(format!("unexpected storage response: {other:?}")),
             Err(error) => Err(error.to_string()),
         }
     }

@@ -56,7 +56,7 @@ pub struct Positions {
 
 impl fmt::Debug for Positions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Positions").field("own", &self.own()).finish_non_exhaustive()
+        f.debug_struct("DiskPositions").field("own", &self.own()).finish_non_exhaustive()
     }
 }
 
@@ -246,7 +246,7 @@ pub(super) mod tests {
         positions.see(NodeId(2), 70);
         let noted = positions.news(&nothing).unwrap();
         let notes = positions.count_note();
-        assert_eq!(positions.own(), 10, "it never goes back");
+        assert_eq!(positions.own(), 10, "the position is monotonic");
         write(&log, 1);
         assert_eq!((positions.own(), positions.news(&noted)), (10, None));
         let restarted = Positions::new(log);

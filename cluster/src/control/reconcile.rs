@@ -78,13 +78,7 @@ impl Control {
             nodes.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(" ")
         };
         if !listed.is_empty() && listed != nodes {
-            tracing::warn!(
-                "cluster.initNodes lists {}, and the cluster has the nodes {}. The list changes no cluster that exists: a \
-                 node joins when it starts on an empty directory, and leaves by `jindou cluster remove`. Write all \
-                 nodes in it: one that has lost its disk, or was moved, finds the others by it",
-                names(&listed),
-                names(&nodes)
-            );
+            tracing::warn!(listed = %names(&listed), members = %names(&nodes), "cluster.initNodes differs from the cluster membership; list all members so that wiped or moved nodes can find them. To change membership, start a node on an empty directory or run `jindou cluster remove`");
         }
         true
     }
@@ -140,7 +134,7 @@ impl Control {
         match self.answer(self.join_request(false, entries)).await {
             ControlResponse::Failed { reason, retry: false } => (false, Some(reason)),
             ControlResponse::Failed { reason, .. } => {
-                tracing::debug!("this node's addresses are not told yet: {reason}");
+                tracing::debug!(%reason, "failed to publish node addresses; retrying");
                 (true, None)
             }
             _ => (true, None),
@@ -183,7 +177,7 @@ impl Control {
             match self.others_in_metadata().await {
                 Ok(others) => entries.extend(others.into_iter().map(removal)),
                 Err(reason) => {
-                    tracing::debug!("the cluster's metadata can't be read yet: {reason}");
+                    tracing::debug!(%reason, "failed to read cluster metadata; retrying");
                     return true;
                 }
             }
@@ -198,7 +192,7 @@ impl Control {
         // Written last, so that its presence implies the other keys.
         entries.push((ID_KEY.to_owned(), metadata.cluster_id.to_le_bytes().to_vec()));
         if let Err(reason) = self.write(entries, false).await {
-            tracing::debug!("the cluster's metadata is not written yet: {reason}");
+            tracing::debug!(%reason, "failed to write cluster metadata; retrying");
         }
         true
     }
@@ -253,10 +247,10 @@ impl Control {
         let leader = observed.led.get(&slot)?.leader?;
         let control = self.clone();
         Some(async move {
-            tracing::debug!(?request, "a step of the cluster");
+            tracing::debug!(?request, "executing placement step");
             match control.ask(NodeId(leader), Place::Slot(slot), request, CHANGE_MAX).await {
                 ControlResponse::Failed { reason, .. } => {
-                    tracing::debug!("{slot} is not changed yet: {reason}");
+                    tracing::debug!(raft_group = slot.0, %reason, "placement step failed; retrying");
                     false
                 }
                 _ => true,
@@ -282,28 +276,28 @@ impl Control {
         for (node, member) in &metadata.nodes {
             match member.status {
                 Status::Joining if observed.nodes.contains_key(node) => {
-                    tracing::info!("node {} has joined", node.0);
+                    tracing::info!(node = node.0, "node joined");
                     entries.push(node_entry(
                         *node,
                         &Member { status: Status::Joined, ..member.clone() },
                     ));
                 }
                 Status::Leaving if !seated.contains(node) => {
-                    tracing::info!("node {} has left", node.0);
+                    tracing::info!(node = node.0, "node left");
                     entries.extend([removal(*node), removed_entry(*node, true)]);
                 }
                 Status::Joining | Status::Joined | Status::Leaving => {}
             }
         }
         if let Some(format) = format_of_all(metadata, observed) {
-            tracing::info!("all nodes read entries of format {format}: it is written from now on");
+            tracing::info!(format, "all nodes support a newer entry format; enabling it");
             entries.push((FORMAT_KEY.to_owned(), vec![format]));
         }
         if entries.is_empty() {
             return false;
         }
         if let Err(reason) = self.write(entries, false).await {
-            tracing::debug!("the nodes' status is not written yet: {reason}");
+            tracing::debug!(%reason, "failed to write node status; retrying");
         }
         true
     }
@@ -344,7 +338,7 @@ impl Control {
             return;
         }
         if let Err(error) = self.groups().set_learners(CLUSTER_SLOT, &wanted).await {
-            tracing::info!("the learners of group 0 are not changed yet: {error}");
+            tracing::info!(%error, "failed to update metadata group learners; retrying");
         }
     }
 }
@@ -358,10 +352,7 @@ fn tell_clocks(observed: &Observed, told: &Cell<BTreeSet<NodeId>>) {
             known.remove(node);
         } else if known.insert(*node) {
             let (by, way) = (ahead_ms.abs() / 1_000, if ahead_ms > 0 { "ahead" } else { "behind" });
-            tracing::warn!(
-                "the clock of node {} is {by} s {way} of this node's: set both by NTP",
-                node.0
-            );
+            tracing::warn!(node = node.0, skew_s = by, direction = way, "clock skew detected; synchronize both nodes with NTP");
         }
     }
     told.set(known);
@@ -393,9 +384,9 @@ mod tests {
         let seen = |format| Seen { format, ..Seen::default() };
         observed.add(NodeId(1), seen(3));
         observed.add(NodeId(2), seen(1));
-        assert_eq!(format_of_all(&metadata, &observed), None, "nobody knows of the third");
+        assert_eq!(format_of_all(&metadata, &observed), None, "node 3 has not reported");
         observed.add(NodeId(3), seen(2));
-        assert_eq!(format_of_all(&metadata, &observed), None, "the second reads the first only");
+        assert_eq!(format_of_all(&metadata, &observed), None, "node 2 supports only format 1");
         observed.add(NodeId(2), seen(2));
         assert_eq!(format_of_all(&metadata, &observed), Some(2));
         metadata.format = 2;

@@ -53,7 +53,7 @@ impl Control {
             return Err(old_copy(ahead));
         }
         if let Err(reason) = self.begin_anew_if_gone_back().await {
-            tracing::warn!("{reason}");
+            tracing::warn!(%reason, "failed to handle data directory rollback");
         }
         let is_news = self.record(|record| {
             record.alone_in != alone_in || record.removed != removed || record.format != format
@@ -70,7 +70,7 @@ impl Control {
         self.forget_beginnings().await;
         self.note_positions().await;
         if let Err(reason) = self.renew_id_times().await {
-            tracing::warn!("message ids fall behind the clock: {reason}");
+            tracing::warn!(%reason, "failed to renew message ID reservation; IDs will lag the clock");
         }
         Ok(())
     }
@@ -139,16 +139,12 @@ impl Control {
         let lives = positions.begin_anew();
         let own_groups = self.look_at(self.settings().node).await;
         if own_groups.is_none_or(|(_, seen)| !seen.groups.is_empty()) {
-            tracing::warn!(
-                "the disk of this node has gone back: other nodes have seen it at write {ahead:#x}, it is at \
-                 {own:#x}. An old copy was put back, or it has lost what it had fsynced. Its replicas do not vote \
-                 until the others have taken them in anew, which goes by itself while a majority is there"
-            );
+            tracing::warn!(position = own, seen_by_peers = ahead, "data directory rollback detected: an old copy was restored or fsynced writes were lost; replicas will not vote until a quorum re-adds them automatically");
             // Persisted first, so that a restart resumes the handling.
             self.keep_record(|record| (record.gone_back, record.founding) = (ahead, None)).await?;
             for response in self.ask_shards(ControlRequest::Distrust).await {
                 if let ControlResponse::Failed { reason, .. } = response {
-                    return Err(format!("a replica can't be set back: {reason}"));
+                    return Err(format!("failed to revoke a replica's vote: {reason}"));
                 }
             }
         }
@@ -183,18 +179,17 @@ impl Control {
             }
             let Some(missing) = missing else {
                 return ControlResponse::refuse(
-                    "this node reaches a majority of each slot that it holds: nothing is lost. A node that will not \
-                     come back is taken out by `jindou cluster remove`",
+                    "recovery is not needed: every Raft group on this node has a quorum. Use `jindou cluster remove` for a node that will not return",
                 );
             };
-            tracing::warn!("this node is made a cluster of its own, because {missing}");
+            tracing::warn!(reason = %missing, "forcing recovery as a single-node cluster");
             if let Err(reason) = self.begin_recovery().await {
                 return ControlResponse::later(reason);
             }
         }
         match self.finish_recovery().await {
             Ok(Some(found)) => ControlResponse::Recovered(found),
-            Ok(None) => ControlResponse::later("this node is a cluster of its own already"),
+            Ok(None) => ControlResponse::later("this node has already been recovered as a single-node cluster"),
             Err(reason) => ControlResponse::later(reason),
         }
     }
@@ -202,7 +197,7 @@ impl Control {
     /// Records which replicas exist, and closes the links to the old cluster.
     async fn begin_recovery(&self) -> Result<(), String> {
         let own = self.settings();
-        let (_, seen) = self.look_at(own.node).await.ok_or("this node does not answer")?;
+        let (_, seen) = self.look_at(own.node).await.ok_or("failed to read the local node's status")?;
         let mut found = Recovered::default();
         for slot in (0..own.slot_count).chain([CLUSTER_SLOT.0]) {
             let group = seen.groups.iter().find(|group| group.slot == slot);
@@ -240,13 +235,7 @@ impl Control {
         let found = recovering.found.clone();
         let done = Recovering { is_done: true, ..recovering };
         self.keep_record(|record| record.recovering = Some(done)).await?;
-        tracing::warn!(
-            "this node is a cluster of its own now. Groups that it had: {}; of these may lack much: {}; lost, they begin \
-             empty: {}",
-            found.kept.len(),
-            named(&found.doubtful),
-            named(&found.lost)
-        );
+        tracing::warn!(recovered_groups = found.kept.len(), possibly_incomplete = %named(&found.doubtful), lost = %named(&found.lost), "recovered as a single-node cluster; lost Raft groups restart empty");
         Ok(Some(found))
     }
 
@@ -273,13 +262,13 @@ impl Control {
                 Ok(nodes.filter(|node| *node != self.settings().node).collect())
             }
             Reply::Failed(failure) => Err(failure.to_string()),
-            _ => Err("the shard answered another question".to_owned()),
+            _ => Err("unexpected reply from the shard".to_owned()),
         }
     }
 
     pub(super) async fn keep(&self, change: impl FnOnce(&mut super::node_record::NodeRecord)) {
         if let Err(reason) = self.keep_record(change).await {
-            tracing::warn!("what this node keeps of itself can't be written: {reason}");
+            tracing::warn!(%reason, "failed to write the node record");
         }
     }
 }
@@ -287,7 +276,7 @@ impl Control {
 /// Formats Raft group IDs for a log line.
 fn named(slots: &[u16]) -> String {
     let name = |slot: &u16| match SlotId(*slot) {
-        CLUSTER_SLOT => "the cluster's own".to_owned(),
+        CLUSTER_SLOT => "metadata".to_owned(),
         SlotId(slot) => slot.to_string(),
     };
     let names: Vec<_> = slots.iter().map(name).collect();

@@ -36,7 +36,7 @@ impl Control {
     pub fn verify(&self, slot: SlotId) -> LocalBoxFuture<'_, ControlResponse> {
         Box::pin(async move {
             let Some(leader) = self.host().router().leader(slot) else {
-                return ControlResponse::later("the slot has no leader");
+                return ControlResponse::later("the Raft group has no leader");
             };
             let request = ControlRequest::Verify { slot: slot.0 };
             self.ask(leader, Place::Slot(slot), request, RESPONSE_TIMEOUT + LOOK_MAX * 5).await
@@ -61,7 +61,7 @@ impl Control {
 
     async fn compare_replicas(&self, slot: SlotId) -> ControlResponse {
         let Some(status) = self.groups().status(slot).filter(|status| status.leading) else {
-            return ControlResponse::later("the leader of the slot is changing");
+            return ControlResponse::later("the Raft group's leader is changing");
         };
         let own = self.settings().node;
         let mut nodes: Vec<_> = status.members.into_keys().filter(|node| *node != own).collect();
@@ -97,7 +97,7 @@ impl Control {
         hashes.sort();
         let computed = || hashes.iter().filter_map(|(_, hash)| hash.as_ref().ok());
         if computed().min() != computed().max() {
-            tracing::error!(slot = slot.0, index, ?hashes, "replica state mismatch");
+            tracing::error!(raft_group = slot.0, index, ?hashes, "replica state mismatch");
         }
         ControlResponse::Verified { index, hashes }
     }

@@ -338,7 +338,7 @@ mod tests {
             let steps = next_steps(nodes, replica_count, slots, 4);
             assert!(steps.len() <= 4);
             let changed: BTreeSet<_> = steps.iter().map(Step::slot).collect();
-            assert_eq!(changed.len(), steps.len(), "one step for each slot");
+            assert_eq!(changed.len(), steps.len(), "one step per group");
             if steps.is_empty() {
                 return added;
             }
@@ -349,7 +349,7 @@ mod tests {
                 added += after.iter().filter(|id| !before.contains(id)).count();
             }
         }
-        panic!("no end: {slots:?}");
+        panic!("plan does not converge: {slots:?}");
     }
 
     fn check_end(nodes: &Nodes, replica_count: usize, slots: &Slots) {
@@ -474,7 +474,7 @@ mod tests {
         slots.insert(SlotId(0), only.clone());
         let mut nodes = joined(1..=2);
         nodes.insert(NodeId(3), NodeStatus::Drained);
-        assert_eq!(run(&nodes, 3, &mut slots), 2, "the others copy what it alone has");
+        assert_eq!(run(&nodes, 3, &mut slots), 2, "its only replica is copied to the other nodes");
         let led = |id| slots.values().filter(|placed| placed.leader == Some(NodeId(id))).count();
         assert_eq!((led(3), led(1) + led(2)), (0, 65));
         assert!(led(1).abs_diff(led(2)) <= 2);

@@ -125,7 +125,7 @@ impl AsyncRuntime for Runtime {
         };
         let mut done = None;
         simulation.block_on(Box::pin(async { done = Some(future.await) }));
-        #[expect(clippy::expect_used, reason = "the task has run to its end")]
+        #[expect(clippy::expect_used, reason = "the task has completed")]
         done.expect("the simulation has run the task")
     }
 }

@@ -48,7 +48,7 @@ impl Future for Sleep {
 
 /// The timeout expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the time is over")]
+#[error("timed out")]
 pub struct Elapsed;
 
 pin_project! {

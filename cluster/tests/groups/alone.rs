@@ -319,7 +319,7 @@ fn a_group_that_has_stopped_is_set_back_when_the_disk_has_gone_back() {
         broken.set(false);
         node.groups.distrust().await.unwrap();
         let status = || node.groups.status(SLOT).unwrap();
-        until("it runs, and has refused", || status().term >= 1 << 20).await;
+        until("the group is running and fenced", || status().term >= 1 << 20).await;
         assert!(!status().may_vote && status().voters.len() == 2, "{:?}", status());
         assert_eq!(node.groups.failed(), 0);
     });

@@ -104,7 +104,7 @@ fn what_was_confirmed_before_a_kill_is_there_after_it() {
             }
             confirmed
         });
-        assert_eq!(told.iter().take(TOLD_COUNT).count(), TOLD_COUNT, "the victim ended early");
+        assert_eq!(told.iter().take(TOLD_COUNT).count(), TOLD_COUNT, "the child process exited early");
         std::thread::sleep(Duration::from_millis(700 + 237 * (round % 4)));
         victim.kill().unwrap();
         victim.wait().unwrap();

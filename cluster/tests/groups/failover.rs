@@ -17,7 +17,7 @@ fn slots(count: u16) -> Vec<SlotId> {
 impl Cluster {
     /// Waits until every group has a serving leader with a lease.
     async fn all_led(&self) {
-        until("all slots are led", || {
+        until("all groups have a leader", || {
             self.slots.iter().all(|slot| {
                 let leaders = self.leaders_of(*slot);
                 leaders.len() == 1 && self.lease_ms(leaders[0], *slot) > self.now_ms()
@@ -71,7 +71,7 @@ fn all_slots_of_a_node_that_dies_are_led_again() {
             }
             Runtime::sleep(Duration::from_millis(35 * round)).await;
             cluster.kill(2).await;
-            until("all slots are led", || {
+            until("all groups have a leader", || {
                 slots(66).iter().all(|slot| cluster.leaders_of(*slot).len() == 1)
             })
             .await;
@@ -135,7 +135,7 @@ fn a_node_that_has_just_started_helps_nobody_at_once() {
         cluster.kill(other).await;
         let elections = || cluster.nodes[&third].groups.elections();
         let before = elections();
-        until("the third stands, alone", || elections() > before).await;
+        until("the remaining node campaigns", || elections() > before).await;
         // The restarted node does not know its earlier promises, so it cannot vote until they must
         // have expired.
         let start = Instant::now();
@@ -301,7 +301,7 @@ fn nodes_that_stop_together_do_not_wait_for_each_other() {
         }));
         let all: Vec<_> = (1..=3).map(|id| cluster.nodes[&id].groups.clone()).collect();
         futures::future::join_all(all.iter().map(|groups| groups.hand_over())).await;
-        assert!(naps.get() < 150, "{} naps of 10 ms", naps.get());
+        assert!(naps.get() < 150, "{} ticks of 10 ms", naps.get());
         // The leader still serves.
         cluster.write(5).await;
     });

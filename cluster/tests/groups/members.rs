@@ -45,7 +45,7 @@ fn a_fourth_node_takes_the_place_of_each_of_three() {
         let leader = cluster.leader().await;
         until("purged", || cluster.first_index(leader) > 300).await;
         cluster.boot(4).await;
-        assert!(cluster.status(4).is_none(), "nothing is open that nobody spoke to");
+        assert!(cluster.status(4).is_none(), "no group opens before its first frame");
         let mut voters = vec![1, 2, 3];
         for (gone, new) in [(1, 4), (2, 1), (3, 2), (4, 3)] {
             voters.retain(|id| *id != gone);
@@ -111,10 +111,10 @@ fn slots_live_where_they_are_placed_and_only_there() {
             let status = cluster.nodes[&6].groups.status(CLUSTER_SLOT);
             status.is_some_and(|status| status.learners == nodes(&[6]) && status.leader.is_some())
         };
-        until("the sixth node copies the cluster's group", copies).await;
+        until("node 6 is a learner of the metadata group", copies).await;
         groups.set_learners(CLUSTER_SLOT, &[]).await.unwrap();
         let closed = || cluster.nodes[&6].groups.status(CLUSTER_SLOT).is_none();
-        until("and does not any more", closed).await;
+        until("the learner is closed", closed).await;
     });
 }
 
@@ -141,7 +141,7 @@ async fn wiped(restarts: bool) {
     cluster.write(10).await;
     cluster.boot(wiped).await;
     let groups = cluster.nodes[&wiped].groups.clone();
-    until("the leader speaks to it", || groups.status(SLOT).is_some()).await;
+    until("the leader contacts it", || groups.status(SLOT).is_some()).await;
     cluster.settled().await;
     if restarts {
         cluster.kill(wiped).await;
@@ -211,7 +211,7 @@ fn a_disk_that_has_gone_back_gets_no_vote_by_making_the_groups_of_its_cluster_ag
         groups.distrust().await.unwrap();
         cluster.nodes[&leader].groups.peer(NodeId(old), true);
         // Proposals made before the fencing may be lost.
-        until("refused", || cluster.status(leader).unwrap().term > before).await;
+        until("the leader is fenced", || cluster.status(leader).unwrap().term > before).await;
         let members = (1..=3).map(member).collect();
         groups.bootstrap_placed(&[SLOT], &members, 3).await.unwrap();
         assert!(!cluster.status(old).unwrap().may_vote);
@@ -232,7 +232,7 @@ fn g2_a_leader_of_before_commits_nothing_with_a_disk_that_has_gone_back() {
         cluster.kill((leader + 1) % 3 + 1).await;
         groups.distrust().await.unwrap();
         cluster.nodes[&leader].groups.peer(NodeId(leader % 3 + 1), true);
-        until("refused", || cluster.status(leader).unwrap().term > before).await;
+        until("the leader is fenced", || cluster.status(leader).unwrap().term > before).await;
         assert!(!cluster.status(leader).unwrap().leading);
         cluster.boot((leader + 1) % 3 + 1).await;
         cluster.write(10).await;
@@ -263,7 +263,7 @@ fn g2_a_leader_of_before_commits_nothing_with_an_empty_disk() {
         cluster.boot(emptied).await;
         // This entry would overwrite an acknowledged one.
         cluster.nodes[&before].groups.propose(SLOT, 999, entry(999, 500));
-        until("refused", || {
+        until("the leader is fenced", || {
             let status = cluster.status(before).unwrap();
             status.term > term && !status.leading
         })
@@ -283,7 +283,7 @@ fn a_leader_that_is_alone_leads_on_when_a_node_comes_back_empty() {
         cluster.boot(2).await;
         let groups = cluster.nodes[&1].groups.clone();
         groups.set_learners(SLOT, &[member(2)]).await.unwrap();
-        until("refused, and elected again", || {
+        until("the leader is fenced and re-elected", || {
             let status = cluster.status(1).unwrap();
             status.term > term && status.leading
         })
@@ -315,7 +315,7 @@ async fn one_of_two_is_emptied(both_start: bool) {
     }
     cluster.empty(emptied);
     cluster.boot(emptied).await;
-    until("it has a copy", || cluster.has_all(emptied)).await;
+    until("it has caught up", || cluster.has_all(emptied)).await;
     cluster.write(10).await;
     cluster.set_voters(&[other]).await;
     cluster.set_voters(&[1, 2]).await;
@@ -334,7 +334,7 @@ fn two_nodes_go_on_when_the_disk_of_one_has_gone_back() {
         groups.distrust().await.unwrap();
         // Simulate a reconnect: the leader sends a heartbeat and sees the fencing vote.
         cluster.nodes[&leader].groups.peer(NodeId(3 - leader), true);
-        until("refused, and elected again", || {
+        until("the leader is fenced and re-elected", || {
             let status = cluster.status(leader).unwrap();
             status.term > term && status.leading
         })
@@ -371,7 +371,7 @@ fn two_become_three_also_if_their_leader_loses_its_disk_meanwhile() {
             let _ = groups.change_voters(SLOT, &desired).await;
         }));
         let is_joint = || cluster.status(3 - leader).is_some_and(|status| status.joint);
-        until("two sets of voters", is_joint).await;
+        until("joint consensus", is_joint).await;
         cluster.kill(leader).await;
         cluster.empty(leader);
         cluster.boot(leader).await;
@@ -395,7 +395,7 @@ fn a_leader_that_is_refused_tells_its_shard_of_no_skipped_term() {
         cluster.empty(emptied);
         cluster.boot(emptied).await;
         let told = || cluster.nodes[&leader].seen.borrow().leaders[&SLOT];
-        until("refused", || told().0.is_none()).await;
+        until("the leader is fenced", || told().0.is_none()).await;
         assert_eq!(told(), (None, term + 1));
     });
 }
@@ -412,7 +412,7 @@ fn a_replica_that_has_only_refused_a_leader_begins_with_nothing_when_it_is_left_
         cluster.empty(emptied);
         cluster.boot(emptied).await;
         let refused = || cluster.status(emptied).is_some_and(|status| status.term > 0);
-        until("it has refused the leader", refused).await;
+        until("it has fenced the leader", refused).await;
         cluster.kill(leader).await;
         let groups = cluster.nodes[&emptied].groups.clone();
         let before = groups.stand_alone(SLOT, member(emptied).1.addr).await.unwrap();

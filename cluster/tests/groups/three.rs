@@ -175,7 +175,7 @@ fn an_idle_group_says_nothing_and_takes_a_proposal_at_once() {
     liveness(async || {
         let mut cluster = Cluster::start().await;
         cluster.write(10).await;
-        assert_eq!(frames_of_a_calm_time(&cluster).await, 0, "nobody says a word");
+        assert_eq!(frames_of_a_calm_time(&cluster).await, 0, "an idle group sends no frames");
         let leader = cluster.leader().await;
         let start = Instant::now();
         cluster.propose(leader);

@@ -71,10 +71,10 @@ mod tests {
             }
             busiest.count(&channel(2 + round), 5);
         }
-        assert!(busiest.shown(5).is_empty(), "the time is not over");
+        assert!(busiest.shown(5).is_empty(), "the window is still open");
         let shown = busiest.shown(WINDOW_MS);
         let names: Vec<_> = shown.iter().take(2).map(|(channel, _)| &*channel.id).collect();
         assert_eq!((names.as_slice(), shown.len()), (["g0", "g1"].as_slice(), SHOWN_MAX));
-        assert!(busiest.shown(3 * WINDOW_MS).is_empty(), "long ago");
+        assert!(busiest.shown(3 * WINDOW_MS).is_empty(), "the window has expired");
     }
 }

@@ -73,7 +73,7 @@ impl Shard {
     pub(super) fn resync_if_dropped(&mut self, slot: SlotId) {
         let ctx = &mut self.ctx;
         if ctx.leads(slot) && self.slots.has_dropped_undelivered(slot) {
-            ctx.warn(format!("{slot}: redelivery buffer overflowed before failover; closing sessions so that clients resync"));
+            ctx.warn(format!("redelivery buffer overflowed before failover; closing sessions so that clients resync raft_group={}", slot.0));
             let slots: Vec<SlotId> = (0..ctx.settings.slot_count).map(SlotId).collect();
             for shard in ctx.routing.shards_known() {
                 self.delivery.miss(ctx, shard, Vec::new(), slots.clone());

@@ -98,8 +98,8 @@ impl Reason {
     pub(crate) fn cause(self) -> &'static str {
         match self {
             Self::Code(code) => cause(code),
-            Self::Hook(_) => "a hook does not want it",
-            Self::Unjudged => "no hook has judged it in time; it may be sent again",
+            Self::Hook(_) => "rejected by hook",
+            Self::Unjudged => "no hook verdict before the timeout; the client may retry",
         }
     }
 }
@@ -117,7 +117,7 @@ impl From<Reason> for u8 {
 impl Refused {
     const fn name(self) -> &'static str {
         match self {
-            Self::Connection => "a connection",
+            Self::Connection => "connection",
             Self::Connect => "CONNECT",
             Self::Send => "SEND",
         }

@@ -451,7 +451,7 @@ impl Shard {
     pub fn unfinished(&self) -> String {
         let (jobs, parcels) = self.delivery.counts();
         format!(
-            "{jobs} deliveries, {parcels} parcels, {} requests, {} sends, {} to be judged; {}",
+            "{jobs} deliveries, {parcels} delivery batches, {} requests, {} sends, {} awaiting moderation; {}",
             self.ctx.caller_count(),
             self.ctx.routing.send_count(),
             self.ctx.hooks.count(),

@@ -167,7 +167,7 @@ impl Shard {
                     Rows::Streams(streams) => Reply::Streams(streams),
                     Rows::Notices(stored) => self.webhook.untold(ctx.settings.slot_count, stored),
                     Rows::Failed(error) => {
-                        ctx.warn(format!("a read of the state store failed: {error}"));
+                        ctx.warn(format!("state store read failed error={error:?}"));
                         Reply::Failed(Failure::Storage)
                     }
                     Rows::Channel(_)

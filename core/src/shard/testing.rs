@@ -32,7 +32,7 @@ pub(crate) fn load_channel(
     rows: ChannelRows,
 ) {
     let nobody = || Task::Apply { slot: SlotId(0) };
-    assert!(store.channel(ctx, channel, nobody).is_none(), "it is loaded");
+    assert!(store.channel(ctx, channel, nobody).is_none(), "the channel is already cached");
     if let Some(Effect::Read { id, .. }) = ctx.out.effects.pop() {
         store.on_rows(ctx, id, Rows::Channel(rows));
     }

@@ -85,7 +85,7 @@ impl StreamView {
                 place
             }
         };
-        #[expect(clippy::indexing_slicing, reason = "the place was found or made above")]
+        #[expect(clippy::indexing_slicing, reason = "the index was found or inserted above")]
         &mut self.lanes[place]
     }
 

@@ -56,10 +56,10 @@ pub enum CipherError {
     #[error("ciphertext is not base64")]
     Encoding,
     /// Empty, or not a whole number of blocks.
-    #[error("ciphertext is not made of whole blocks")]
+    #[error("invalid ciphertext length")]
     Size,
     /// The last block does not end in PKCS #7 padding.
-    #[error("ciphertext is not padded")]
+    #[error("invalid ciphertext padding")]
     Padding,
 }
 

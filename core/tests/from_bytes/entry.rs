@@ -24,12 +24,12 @@ pub(crate) fn play(data: &[u8]) {
         let commands = (0..count).map(|_| command(&mut input)).collect();
         let entry = Entry { head, commands };
         let bytes = entry.encode().expect("an entry can be written");
-        assert_eq!(Entry::decode(&bytes).expect("ours"), entry);
+        assert_eq!(Entry::decode(&bytes).expect("valid encoding"), entry);
         bytes
     } else {
         let changes = (0..count).map(|_| change(&mut input)).collect();
         let bytes = encode_changes(&changes).expect("changes can be written");
-        assert_eq!(decode_changes(&bytes).expect("ours"), changes);
+        assert_eq!(decode_changes(&bytes).expect("valid encoding"), changes);
         bytes
     };
     let mut bytes = whole.to_vec();
@@ -52,17 +52,17 @@ fn check(bytes: &[u8]) {
     let entry = Entry::decode(bytes).ok();
     if let Some(entry) = &entry {
         assert_eq!(EntryHead::decode(bytes), Some(entry.head));
-        let again = entry.encode().expect("what was read can be written");
-        assert_eq!(&Entry::decode(&again).expect("ours"), entry);
+        let again = entry.encode().expect("a decoded entry re-encodes");
+        assert_eq!(&Entry::decode(&again).expect("valid encoding"), entry);
     }
     let changes = decode_changes(bytes).ok();
     if let Some(changes) = &changes {
-        let again = encode_changes(changes).expect("what was read can be written");
-        assert_eq!(&decode_changes(&again).expect("ours"), changes);
+        let again = encode_changes(changes).expect("decoded changes re-encode");
+        assert_eq!(&decode_changes(&again).expect("valid encoding"), changes);
     }
     // Decoding must not depend on alignment.
     let shifted = [&[0], bytes].concat();
-    let shifted = shifted.get(1..).expect("one more");
+    let shifted = shifted.get(1..).expect("one byte was prepended");
     assert_eq!(Entry::decode(shifted).ok(), entry);
     assert_eq!(decode_changes(shifted).ok(), changes);
 }

@@ -1,6 +1,6 @@
 //! A reference model of conversations (docs/messages.md#conversations). The single-node harness,
 //! the cluster harness and the built binary are checked against it.
-#![allow(dead_code, reason = "each test compares what it can see")]
+#![allow(dead_code, reason = "each test uses a subset")]
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -115,7 +115,7 @@ impl Nodes {
         self.send(client, channel, kind, number);
         self.run();
         let (acks, _) = self.listen(client);
-        let ack = acks.into_iter().find(|(id, ..)| id == number).expect("an answer");
+        let ack = acks.into_iter().find(|(id, ..)| id == number).expect("a SENDACK");
         (ack.1, ack.2)
     }
 
@@ -144,7 +144,7 @@ impl Nodes {
     pub(crate) fn ask_wait(&mut self, node: usize, id: &str, request: Request) -> Reply {
         let token = self.ask(node, Target::Id(id.into()), request);
         self.run();
-        self.answer(token).expect("an answer")
+        self.answer(token).expect("a reply")
     }
 
     pub(crate) fn group(&mut self, id: &str, members: &[&str]) {

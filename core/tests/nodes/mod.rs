@@ -431,7 +431,7 @@ impl Nodes {
         let mut turns = 0;
         while self.turn(usize::MAX) || self.wait_a_moment() {
             turns += 1;
-            assert!(turns < 10_000, "it goes on for ever");
+            assert!(turns < 10_000, "the nodes never became idle");
         }
     }
 
@@ -520,7 +520,7 @@ impl Nodes {
                     self.event(node, place, Event::Read { id, rows });
                 }
                 Effect::Reply { token, reply } => {
-                    assert!(self.replies.insert(token, reply).is_none(), "answered twice");
+                    assert!(self.replies.insert(token, reply).is_none(), "duplicate reply");
                 }
                 Effect::ClusterKey { key, value } => {
                     self.keys.insert((node, key), value);
@@ -533,7 +533,7 @@ impl Nodes {
                     assert!(self.paused.remove(&Client { node, conn }));
                 }
                 Effect::Warn(text) => {
-                    let is_known = [" is refused: ", " reaches nobody: ", "buffer overflowed"];
+                    let is_known = ["request rejected ", "message has no recipients ", "buffer overflowed"];
                     assert!(is_known.iter().any(|known| text.contains(known)), "{text}");
                 }
                 Effect::Dispatch(dispatch) => self.told.push(dispatch),
@@ -546,7 +546,7 @@ impl Nodes {
                     let verdict = self.hook.clone().expect("a hook");
                     self.event(node, place, Event::Judged { number: candidate.number, verdict });
                 }
-                Effect::Trace(step) => panic!("nobody wants {step:?}"),
+                Effect::Trace(step) => panic!("tracing is disabled: {step:?}"),
             }
         }
     }

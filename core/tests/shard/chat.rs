@@ -248,7 +248,7 @@ fn an_answer_about_members_waits_for_their_conversations() {
         assert!(matches!(world.answer(token), Some(Reply::Done)));
         assert_eq!(world.store.conversations.len(), 20);
         world.advance(2_000);
-        assert!(world.store.outbox.is_empty(), "confirmed rows are forgotten");
+        assert!(world.store.outbox.is_empty(), "acknowledged rows are deleted");
     });
 }
 
@@ -425,7 +425,7 @@ fn a_caller_that_waits_too_long_is_told_so() {
     assert!(matches!(world.answer(token), Some(Reply::Failed(_))));
     assert_eq!(world.heard(ann)[0]["result"]["reasonCode"], 15);
     world.release_commits();
-    assert_eq!(world.send_wait(ann, "bob", 1, "1").1, 1, "unknown, never twice");
+    assert_eq!(world.send_wait(ann, "bob", 1, "1").1, 1, "a retry after a timeout is deduplicated");
 }
 
 #[test]
@@ -539,7 +539,7 @@ fn until_all_nodes_know_of_devices_their_user_stands_for_them() {
             Request::ChangeDevice(Box::new(DeviceChange { uid, device_id, action }))
         };
         let Reply::Conversations(rows) = world.ask_wait("bob", request.clone()) else {
-            panic!("not the user's");
+            panic!("expected the user's cursors");
         };
         assert_eq!((rows.len(), rows[0].1.read_to), (1, 0));
         let positions = vec![(channel.clone(), 2)];

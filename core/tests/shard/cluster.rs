@@ -340,7 +340,7 @@ fn without_a_lease_nothing_is_read() {
         nodes.ask(3, Target::Id("g".into()), Request::Disband { channel: ChannelId::new("g", 2) });
     nodes.advance(300);
     assert!(nodes.answer(reads).is_none());
-    assert!(matches!(nodes.answer(writes), Some(Reply::Done)), "the log says who leads");
+    assert!(matches!(nodes.answer(writes), Some(Reply::Done)), "writes need no lease");
     nodes.lease(slot, u64::MAX);
     nodes.advance(100);
     assert!(matches!(nodes.answer(reads), Some(Reply::Info(Some(info))) if info.disband));
@@ -360,7 +360,7 @@ fn a_row_for_a_leader_that_does_not_lead_yet_is_taken_when_it_does() {
     nodes.run();
     nodes.send(ann, "kim", 1, "hi");
     nodes.advance(50);
-    assert!(nodes.listen(ann).0.is_empty(), "nobody has taken the row");
+    assert!(nodes.listen(ann).0.is_empty(), "the outbox row is not applied yet");
     nodes.serve(slot);
     nodes.run();
     assert_eq!(nodes.listen(ann).0.len(), 1);
@@ -398,7 +398,7 @@ fn recipients_that_came_with_a_send_are_known_to_the_next_leader() {
     let answer = nodes.answer(token);
     assert!(
         matches!(answer, Some(Reply::Sent { seq: 2, .. })),
-        "once without a number: {answer:?}"
+        "stored once even without a client_msg_no: {answer:?}"
     );
     assert_eq!(seqs(&nodes.listen(kim).1), [1, 2]);
 }
@@ -444,7 +444,7 @@ fn two_homes_do_not_wait_for_each_other() {
         nodes.turn(1);
     }
     nodes.advance(1_000);
-    assert!(nodes.is_idle(0) && nodes.is_idle(1), "parcels wait for each other");
+    assert!(nodes.is_idle(0) && nodes.is_idle(1), "delivery batches are deadlocked");
     for client in clients {
         assert_eq!(seqs(&nodes.listen(client).1), (1..=20).collect::<Vec<u64>>());
     }
@@ -484,7 +484,7 @@ fn a_sender_never_gets_its_own_messages() {
         assert_eq!(got, want, "{own}");
     }
     for node in 0..4 {
-        assert!(nodes.is_idle(node), "node {node} waits for something");
+        assert!(nodes.is_idle(node), "node {node} has pending work");
     }
 }
 
@@ -531,7 +531,7 @@ fn killed_nodes_leave_nothing_undone() {
             // Shorter than the retransmission timeout.
             nodes.advance(2_000);
             for node in (0..3).filter(|node| *node != victim) {
-                assert!(nodes.is_idle(node), "node {node} waits for something");
+                assert!(nodes.is_idle(node), "node {node} has pending work");
             }
         }
         nodes.start(victim);
@@ -548,7 +548,7 @@ fn killed_nodes_leave_nothing_undone() {
     nodes.advance(3_000);
     assert!(nodes.replicas_agree());
     for node in 0..3 {
-        assert!(nodes.is_idle(node), "node {node} waits for something");
+        assert!(nodes.is_idle(node), "node {node} has pending work");
     }
     // Every client gets each new message once, and the next leaders have nothing to redeliver.
     for (n, client) in clients.iter_mut().enumerate() {

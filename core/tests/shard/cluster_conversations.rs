@@ -112,10 +112,10 @@ fn seen(nodes: &mut Nodes, node: usize, user: usize) -> BTreeMap<ChannelId, (u64
         let request = Request::Summaries { uid: uid.clone(), items };
         let token = nodes.ask(node, Target::Slot(slot), request);
         nodes.run();
-        let Some(Reply::Summaries(summaries)) = nodes.answer(token) else { panic!("no digest") };
+        let Some(Reply::Summaries(summaries)) = nodes.answer(token) else { panic!("no summaries") };
         let [summary] = &summaries[..] else { panic!("{summaries:?}") };
         if let Some(known) = known(nodes, node, user, &channel) {
-            assert_eq!(&known, summary, "memory and answer differ");
+            assert_eq!(&known, summary, "the cached summary differs");
         }
         let newest = summary.recents.first().map_or(0, |message| message.seq);
         assert_eq!(newest, summary.last_seq);
@@ -128,7 +128,7 @@ fn seen(nodes: &mut Nodes, node: usize, user: usize) -> BTreeMap<ChannelId, (u64
 
 /// The summary that the channel's leader has cached for a user.
 fn known(nodes: &mut Nodes, node: usize, user: usize, channel: &ChannelId) -> Option<Summary> {
-    let Reply::Homes(homes) = nodes.ask_wait(node, "", Request::Homes) else { panic!("no homes") };
+    let Reply::Homes(homes) = nodes.ask_wait(node, "", Request::Homes) else { panic!("no leaders") };
     let home = homes[usize::from(nodes.slot_of(&channel.id).0)]?;
     let items = vec![SummaryQuery { channel: channel.clone(), after: 0, count_max: 1, read_to: 0 }];
     let request = Request::KnownSummaries { uid: USERS[user].into(), items };

@@ -146,7 +146,7 @@ impl Story {
         }
         assert!(self.nodes.replicas_agree());
         for node in 0..4 {
-            assert!(self.nodes.is_idle(node), "node {node} waits for something");
+            assert!(self.nodes.is_idle(node), "node {node} has pending work");
         }
         for (n, name) in NAMES.iter().enumerate() {
             let uids = vec![(*name).into()];
@@ -157,7 +157,7 @@ impl Story {
             let prefix = format!("{from}-{to}-");
             let acks: Vec<_> =
                 self.acks[*from].iter().filter(|ack| ack.0.starts_with(&prefix)).collect();
-            assert_eq!(acks.len(), numbers.len(), "each send has one answer: {acks:?}");
+            assert_eq!(acks.len(), numbers.len(), "each send has one SENDACK: {acks:?}");
             assert!(acks.iter().all(|ack| ack.1 == 1 || ack.1 == 15), "{acks:?}");
             let done: Vec<_> = acks.iter().filter(|ack| ack.1 == 1).collect();
             let mut by_number = done.clone();

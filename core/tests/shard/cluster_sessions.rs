@@ -30,7 +30,7 @@ fn a_dead_node_takes_its_sessions_with_it_and_comes_back_empty() {
     assert_eq!(online(&mut nodes), 1);
     nodes.kill(3);
     nodes.advance(1_000);
-    assert_eq!(online(&mut nodes), 1, "it may come back");
+    assert_eq!(online(&mut nodes), 1, "the node is not declared dead yet");
     nodes.advance(1_000);
     assert_eq!(online(&mut nodes), 0);
     nodes.start(3);
@@ -126,12 +126,12 @@ fn clients_of_a_node_that_drains_go_when_they_wait_for_nothing() {
     nodes.run();
     nodes.drain(1);
     nodes.advance(40);
-    assert!(nodes.closed.contains(&kim), "kim waits for nothing");
+    assert!(nodes.closed.contains(&kim), "kim has no pending send");
     assert!(!nodes.closed.contains(&ann) && !nodes.is_idle(1));
     nodes.release_commits();
     nodes.run();
     nodes.advance(40);
-    assert_eq!(nodes.listen(ann).0.len(), 1, "ann has her answer");
+    assert_eq!(nodes.listen(ann).0.len(), 1, "ann got her SENDACK");
     assert!(nodes.closed.contains(&ann));
     nodes.advance(1_000);
     assert!(nodes.is_idle(1));
@@ -158,14 +158,14 @@ fn who_connects_after_an_answer_is_not_pushed_what_came_before() {
         nodes.connect(1, name);
         nodes.send(ann, "g", 2, name);
         while nodes.listen(ann).0.is_empty() {
-            assert!(nodes.turn(usize::MAX), "no answer");
+            assert!(nodes.turn(usize::MAX), "no SENDACK");
         }
         for _ in 0..turns {
             nodes.turn(usize::MAX);
         }
         let client = nodes.begin_connect(1, name, "d");
         nodes.run();
-        assert!(nodes.listen(client).1.is_empty(), "{turns} turns after the answer");
+        assert!(nodes.listen(client).1.is_empty(), "{turns} turns after the SENDACK");
         let (_, seq) = nodes.send_wait(ann, "g", 2, &format!("{name} is here"));
         assert_eq!(seqs(&nodes.listen(client).1), [seq]);
     }
@@ -187,7 +187,7 @@ fn sessions_end_before_the_call_that_ends_them_is_answered() {
         let token = nodes.ask(3, Target::Id("ann".into()), request);
         let mut answer = None;
         while answer.is_none() {
-            assert!(nodes.turn(1), "no answer");
+            assert!(nodes.turn(1), "no reply");
             answer = nodes.answer(token);
         }
         assert_eq!(answer, Some(Reply::Done));
@@ -199,7 +199,7 @@ fn sessions_end_before_the_call_that_ends_them_is_answered() {
     let old = nodes.connect(3, "ann");
     let new = nodes.begin_connect(3, "ann", "d");
     while nodes.heard(new).is_empty() {
-        assert!(nodes.turn(1), "no answer");
+        assert!(nodes.turn(1), "no CONNACK");
     }
     assert!(nodes.closed.contains(&old));
 }
@@ -242,7 +242,7 @@ fn a_device_that_has_quit_is_gone_when_its_leader_resigns() {
     nodes.cut(0, 3);
     nodes.lead(home, 2);
     nodes.advance(1_100);
-    assert_eq!(nodes.answer(quit), None, "its change waits for another slot");
+    assert_eq!(nodes.answer(quit), None, "the write waits for another Raft group");
     nodes.lead(home, 0);
     nodes.run();
     assert_eq!(nodes.answer(quit), Some(Reply::Done));

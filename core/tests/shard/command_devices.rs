@@ -180,7 +180,7 @@ fn sessions_learn_that_their_device_is_known_before_it_has_its_answer() {
     command(&mut nodes, "g", "ann");
     nodes.listen(phone);
     nodes.run();
-    assert_eq!(nodes.log_len(slot), written, "who never names a device writes nothing");
+    assert_eq!(nodes.log_len(slot), written, "an unregistered device causes no writes");
     assert_eq!(fetch_and_take(&mut nodes, "phone"), ["g 1", "g 2"]);
     command(&mut nodes, "g", "ann");
     nodes.listen(phone);

@@ -29,7 +29,7 @@ fn a_send_that_would_be_refused_waits_for_the_datasource_and_keeps_its_order() {
     let (mut world, ann, boss) = world();
     world.send(ann, "g", 2, "1");
     world.run();
-    assert_eq!((acked(&mut world, ann), world.asked), (vec![SUCCESS], 0), "nothing to ask");
+    assert_eq!((acked(&mut world, ann), world.asked), (vec![SUCCESS], 0), "no query is needed");
     for number in ["1", "2", "3"] {
         world.send(boss, "g", 2, number);
     }
@@ -55,7 +55,7 @@ fn a_datasource_that_fails_is_asked_again_after_a_while() {
     assert_eq!((acked(&mut world, boss), world.asked), (vec![NOT_IN_GROUP], 1));
     world.send(boss, "g", 2, "2");
     world.run();
-    assert_eq!((acked(&mut world, boss), world.asked), (vec![NOT_IN_GROUP], 1), "at once");
+    assert_eq!((acked(&mut world, boss), world.asked), (vec![NOT_IN_GROUP], 1), "rejected immediately");
     world.advance(15_000);
     world.send(boss, "g", 2, "3");
     world.send(ann, "g", 2, "1");

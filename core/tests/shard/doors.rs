@@ -114,7 +114,7 @@ fn what_came_whole_before_bytes_that_cannot_be_read_is_answered() {
     world.send(ann, "bob", 1, "before");
     world.say_bytes(ann, format!("{{\"x\":\"{}", "y".repeat(1 << 20)).as_bytes());
     world.run();
-    assert!(!world.is_closed(ann), "its send has no answer yet");
+    assert!(!world.is_closed(ann), "its send is still pending");
     world.release_commits();
     assert!(world.heard(ann).iter().any(|answer| answer["id"] == "before"));
     assert!(world.is_closed(ann));
@@ -152,9 +152,9 @@ fn the_log_says_once_when_a_message_reaches_nobody() {
         world.api_send("ann", ChannelId::new("bob", 0), "");
     }
     let hints: Vec<&str> =
-        world.warnings.iter().map(|line| line.split_once(": ").unwrap().1).collect();
+        world.warnings.iter().map(|line| line.split_once(" reason=").unwrap().1).collect();
     assert_eq!(hints.len(), 2, "{hints:?}");
-    assert!(hints[0].starts_with("it has no members") && hints[1].contains("no channel_type"));
+    assert!(hints[0].contains("has no members") && hints[1].contains("no channel_type"));
     world.group("g", &["bob"]);
     world.advance(60_000);
     world.api_send("ann", ChannelId::new("g", 2), "");
@@ -240,9 +240,9 @@ fn the_log_says_once_who_was_refused_and_why_and_shows_no_token() {
         world.try_connect("ann", "d", 0, "guessed");
     }
     let wanted = [
-        "CONNECT of \"ann\" is refused: the token is registered for device flag 0, the client says 1",
-        "a connection of \"127.0.0.1\" is refused: it shows no token that lets it in",
-        "CONNECT of \"ann\" is refused: not the token that is registered for device flag 0",
+        "request rejected operation=\"CONNECT\" client=\"ann\" reason=\"token is registered for device flag 0, but the client sent 1\"",
+        "request rejected operation=\"connection\" client=\"127.0.0.1\" reason=\"authentication failed\"",
+        "request rejected operation=\"CONNECT\" client=\"ann\" reason=\"token does not match the one registered for device flag 0\"",
     ];
     assert_eq!(world.warnings, wanted);
     world.warnings.clear();
@@ -254,7 +254,7 @@ fn the_log_says_once_who_was_refused_and_why_and_shows_no_token() {
         world
             .warnings
             .iter()
-            .all(|line| line.starts_with("SEND of \"ann\" is refused: not a member"))
+            .all(|line| line.starts_with("request rejected operation=\"SEND\" client=\"ann\" reason=\"not a member"))
     );
 }
 
@@ -275,7 +275,7 @@ fn a_user_sends_so_much_in_a_second_by_all_connections() {
     let bob = world.connect("bob");
     assert_eq!(passing(&mut world, one, ("cat", 1), "a"), 10);
     world.advance(50);
-    assert!(passing(&mut world, other, ("cat", 1), "b") <= 1, "the first shard has told");
+    assert!(passing(&mut world, other, ("cat", 1), "b") <= 1, "the first shard has reported its usage");
     assert_eq!(passing(&mut world, bob, ("cat", 1), "c"), 10);
     world.advance(2_000);
     assert_eq!(passing(&mut world, other, ("cat", 1), "d"), 10);

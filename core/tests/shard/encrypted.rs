@@ -137,7 +137,7 @@ impl Person {
             if let Frame::Sendack(ack) = &frame {
                 self.acks.push((ack.client_seq, ack.reason));
             } else if let Frame::Recv(recv) = &frame {
-                assert!(self.cipher.verify_recv(recv), "{recv:?} has another's key");
+                assert!(self.cipher.verify_recv(recv), "{recv:?} has the wrong message key");
                 let mut payload = Vec::new();
                 self.cipher.open(recv.payload, &mut payload).unwrap();
                 let (from, number) = (recv.from_uid.to_owned(), recv.client_msg_no.to_owned());

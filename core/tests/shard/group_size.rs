@@ -32,7 +32,7 @@ fn written(member_count: usize) -> (usize, usize) {
     let (after, read_to) = (row.read_to, row.read_to);
     let query = SummaryQuery { channel: channel.clone(), after, count_max: 0, read_to };
     let request = Request::Summaries { uid: away.as_str().into(), items: vec![query] };
-    let Reply::Summaries(summaries) = world.ask_wait("g", request) else { panic!("no digest") };
+    let Reply::Summaries(summaries) = world.ask_wait("g", request) else { panic!("no summaries") };
     let summary = summaries.first().unwrap();
     assert_eq!(summary.last_seq - row.read_to.max(summary.own_seq), MESSAGES + 1);
     written

@@ -58,7 +58,7 @@ fn a_hook_lets_pass_changes_and_refuses_what_clients_send() {
         world.send(ann, "g", 2, number);
     }
     world.run();
-    assert!(acked(&mut world, ann).is_empty(), "all wait");
+    assert!(acked(&mut world, ann).is_empty(), "all sends await a verdict");
     let (_, first) = &world.candidates[0];
     assert_eq!((&*first.message.from, &*first.message.payload), ("ann", b"hi".as_slice()));
     assert_eq!((&*first.session.device_id, first.session.conn), ("d", ann.0));
@@ -71,7 +71,7 @@ fn a_hook_lets_pass_changes_and_refuses_what_clients_send() {
     assert_eq!(acked(&mut world, ann), wanted);
     assert_eq!(contents(&mut world, bob), ["aGk=", "aG0="]);
     let reply = world.api_send("ann", ChannelId::new("g", 2), "5");
-    assert!(matches!(reply, Reply::Sent { seq: 3, .. }), "back ends are not judged: {reply:?}");
+    assert!(matches!(reply, Reply::Sent { seq: 3, .. }), "backends are not moderated: {reply:?}");
     assert!(world.candidates.is_empty());
 }
 
@@ -111,10 +111,10 @@ fn without_a_verdict_in_time_the_settings_decide() {
     assert_eq!(acked(&mut world, ann), [ack("1", BUSY, 0), ack("2", SUCCESS, 1)]);
     assert_eq!(world.received(bob), [1]);
     let told = world.warnings.last().expect("a line in the log");
-    assert!(told.contains("no hook has judged it in time"), "{told}");
+    assert!(told.contains("no hook verdict before the timeout"), "{told}");
     world.judge(0, Verdict::Pass);
     world.judge(0, Verdict::Pass);
-    assert!(world.received(bob).is_empty(), "who judges too late is not heard");
+    assert!(world.received(bob).is_empty(), "late verdicts are ignored");
 }
 
 #[test]

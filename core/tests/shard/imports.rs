@@ -70,7 +70,7 @@ fn messages_keep_their_places_and_what_comes_again_is_passed_over() {
         assert_eq!(found.iter().flatten().map(|m| m.seq).collect::<Vec<_>>(), [4, 5]);
 
         let ann = world.connect("ann");
-        assert_eq!(world.send_wait(ann, "g", 2, "new").1, 7, "sends go on after it");
+        assert_eq!(world.send_wait(ann, "g", 2, "new").1, 7, "new sends continue the seq");
     }
 }
 

@@ -56,7 +56,7 @@ fn a_good_jwt_lets_in_at_its_level_until_it_expires() {
     assert!(!world.is_closed(renewed));
     world.advance(11_000);
     assert!(world.is_closed(renewed));
-    assert!(world.heard(renewed).is_empty(), "no DISCONNECT: it may come again");
+    assert!(world.heard(renewed).is_empty(), "no DISCONNECT, so that the client reconnects");
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn what_is_no_good_jwt_may_be_a_token_that_was_stored() {
     assert_eq!(world.heard(refused)[0]["error"]["code"], 2);
     assert!(world.is_closed(refused));
     let said = |world: &World, what: &str| world.warnings.iter().any(|line| line.contains(what));
-    assert!(said(&world, "its JWT has expired"), "{:?}", world.warnings);
+    assert!(said(&world, "JWT has expired"), "{:?}", world.warnings);
 
     store_token(&mut world, JWT);
     let stored = show(&mut world, "d");
@@ -90,12 +90,12 @@ fn what_is_no_good_jwt_may_be_a_token_that_was_stored() {
     store_token(&mut world, "plain");
     let (_, answer) = world.try_connect("ann", "d", 0, "plain");
     assert_eq!(answer["result"]["reasonCode"], 1);
-    assert!(world.shown.is_empty(), "it is no JWT by its form");
+    assert!(world.shown.is_empty(), "the token is not shaped like a JWT");
 
-    let Reply::Vars(vars) = world.ask_wait("ann", Request::Vars) else { panic!("no counts") };
+    let Reply::Vars(vars) = world.ask_wait("ann", Request::Vars) else { panic!("no metrics") };
     let refused =
         [TokenFault::Time, TokenFault::Signature].map(|fault| vars.jwts_refused.of(fault));
-    assert_eq!(refused, [1, 0], "who was let in was not refused");
+    assert_eq!(refused, [1, 0], "a successful fallback is not a rejection");
 }
 
 /// An authentication failure would stop a client with a valid token from retrying.

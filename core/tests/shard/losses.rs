@@ -71,7 +71,7 @@ fn a_first_message_is_answered_though_the_receivers_slot_has_no_leader() {
     world.lead(slot_of(peer), true);
     world.advance(6_000);
     assert!(world.heard(ann).is_empty());
-    assert_eq!(world.send_wait(ann, peer, 1, "first").1, 1, "never twice");
+    assert_eq!(world.send_wait(ann, peer, 1, "first").1, 1, "the retry is deduplicated");
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn an_entry_whose_rows_are_larger_than_the_cache_is_applied() {
     assert_eq!(world.store.conversations.len(), uids.len());
     world.release_reads();
     // The entry's rows are unpinned.
-    let Reply::Vars(vars) = world.ask_wait("g", Request::Vars) else { panic!("no counts") };
+    let Reply::Vars(vars) = world.ask_wait("g", Request::Vars) else { panic!("no metrics") };
     assert!(vars.users_cached + vars.channels_cached < 10, "{vars:?}");
 }
 
@@ -364,7 +364,7 @@ fn a_shard_at_rest_keeps_little() {
     }
     world.run();
     let cached = |world: &mut World| {
-        let Reply::Vars(vars) = world.ask_wait("g", Request::Vars) else { panic!("no counts") };
+        let Reply::Vars(vars) = world.ask_wait("g", Request::Vars) else { panic!("no metrics") };
         vars.channels_cached + vars.users_cached
     };
     let before = cached(&mut world);

@@ -70,7 +70,7 @@ fn a_message_is_told_once_taken_and_its_row_goes() {
     assert_eq!(untold(&mut world, 0), (both, Some(3)));
     let second: Vec<Dispatch> = dispatches.iter().filter(|d| d.number == 2).cloned().collect();
     take(&mut world, &second);
-    assert_eq!(untold(&mut world, 0), (vec![(group, 1)], Some(3)), "whatever is taken before it");
+    assert_eq!(untold(&mut world, 0), (vec![(group, 1)], Some(3)), "acknowledgements may be out of order");
     take(&mut world, &dispatches);
     assert!(untold(&mut world, 0).0.is_empty());
     world.advance(1_000);
@@ -121,7 +121,7 @@ fn a_receiver_that_takes_nothing_holds_up_no_send_and_the_log_says_what_waits() 
     world.advance(30_000);
     world.advance(31_000);
     assert_eq!(world.warnings.len(), 1, "{:?}", world.warnings);
-    let wanted = ": 88 webhook events wait on disk, msg.offline too, behind 512 that the receiver does not take";
+    let wanted = "queued=88 in_flight=512";
     assert!(world.warnings[0].contains(wanted), "{:?}", world.warnings);
 }
 
@@ -184,7 +184,7 @@ fn when_too_many_or_too_old_the_oldest_go_and_it_is_said() {
     let left: Vec<u64> = full.store.notices.keys().map(|(_, number)| *number).collect();
     assert!(!left.is_empty() && left.len() < 40, "{left:?}");
     assert_eq!(left.last(), Some(&100));
-    assert!(full.warnings.iter().any(|text| text.contains("too many")), "{:?}", full.warnings);
+    assert!(full.warnings.iter().any(|text| text.contains("queue size limit exceeded")), "{:?}", full.warnings);
 
     let mut old = world(|settings| {
         (settings.tells, settings.tells_status) = (tell::STORED, false);
@@ -196,7 +196,7 @@ fn when_too_many_or_too_old_the_oldest_go_and_it_is_said() {
     assert_eq!(old.store.notices.len(), 1);
     old.advance(50_000);
     assert!(old.store.notices.is_empty());
-    assert!(old.warnings.iter().any(|text| text.contains("in time")), "{:?}", old.warnings);
+    assert!(old.warnings.iter().any(|text| text.contains("not acknowledged before expiry")), "{:?}", old.warnings);
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn who_was_online_before_an_upgrade_and_does_not_return_from_the_next_stop_is_to
     take(&mut world, &dispatches);
     world.write_format(3);
     world.advance(1_000);
-    assert!(told(&mut world).1.is_empty(), "the receiver knows");
+    assert!(told(&mut world).1.is_empty(), "already reported online");
     world.restart();
     world.write_format(3);
     world.connect("ann");
@@ -282,7 +282,7 @@ fn what_a_main_device_never_acknowledged_is_told_when_its_connection_ends() {
         let ack = json!({"messageId": first["messageId"], "messageSeq": first["messageSeq"]});
         world.say(ann, &json!({"method": "recvack", "params": ack}));
         world.run();
-        assert!(told(&mut world).1.is_empty(), "she is there");
+        assert!(told(&mut world).1.is_empty(), "ann is online");
         if is_idle {
             world.advance(200_000);
             assert!(world.is_closed(ann));
@@ -317,8 +317,8 @@ fn what_is_not_repeated_any_more_is_told_when_the_connection_ends() {
         world.advance(30_000);
         world.say(ann, &json!({"method": "ping", "id": "p"}));
     }
-    assert_eq!(world.received(ann), [1; 6], "once, and five times more");
-    assert!(told(&mut world).1.is_empty(), "she is there");
+    assert_eq!(world.received(ann), [1; 6], "one push and five retransmissions");
+    assert!(told(&mut world).1.is_empty(), "ann is online");
     world.close(ann);
     world.run();
     assert_eq!(told(&mut world).1, ["offline 1 ann"]);
@@ -331,7 +331,7 @@ fn a_main_device_that_says_nothing_is_rung_for_what_it_has_no_room_for() {
     for number in ["1", "2", "3"] {
         world.send_wait(bob, "ann", 1, number);
     }
-    assert!(told(&mut world).1.is_empty(), "she may be reading");
+    assert!(told(&mut world).1.is_empty(), "ann may still be reading");
     world.advance(31_000);
     world.send_wait(bob, "ann", 1, "4");
     assert_eq!(told(&mut world).1, ["offline 2 ann"]);

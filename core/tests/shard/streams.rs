@@ -186,9 +186,9 @@ fn a_stream_survives_every_change_of_its_leader() {
         let text = text(&mut nodes, &group());
         let mut words: Vec<u32> = text.split_whitespace().map(|n| n.parse().unwrap()).collect();
         words.sort_unstable();
-        assert_eq!(words, (0..300).collect::<Vec<u32>>(), "each once, whatever was repeated");
+        assert_eq!(words, (0..300).collect::<Vec<u32>>(), "each delta is applied once despite retries");
         assert!(!nodes.closed.contains(&kim));
-        assert_eq!(heard(&mut nodes, kim), text, "in the order in which it stands");
+        assert_eq!(heard(&mut nodes, kim), text, "pushes follow the stored order");
         assert!(nodes.replicas_agree());
     }
 }
@@ -295,7 +295,7 @@ fn the_first_event_of_a_stream_must_be_claimed_for() {
     assert!(is_done(Some(nodes.ask_wait(3, "g", first(true)))));
     assert!(is_done(Some(nodes.ask_wait(3, "g", first(false)))));
     let Reply::Event(place) = nodes.ask_wait(3, "g", delta(&group(), "3")) else {
-        panic!("refused")
+        panic!("rejected")
     };
-    assert_eq!(&*place.from, "____system", "nobody said whose it is");
+    assert_eq!(&*place.from, "____system", "no sender was given");
 }

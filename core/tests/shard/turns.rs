@@ -33,7 +33,7 @@ fn two_people_chat_between_the_slices_of_a_large_group() {
     world.send(*sender, "g", 2, "1");
     let mut served = 0;
     while served == 0 {
-        assert!(world.turn(), "nobody got anything");
+        assert!(world.turn(), "no member received the message");
         served += others.iter().map(|member| world.received(*member).len()).sum::<usize>();
     }
     world.send(ann, "bob", 1, "2");
@@ -45,7 +45,7 @@ fn two_people_chat_between_the_slices_of_a_large_group() {
     }
     assert_eq!(received, [2]);
     assert_eq!(world.heard(ann).len(), 1, "an acknowledgement");
-    assert!(served < others.len(), "the two waited for the whole group");
+    assert!(served < others.len(), "the chat waited for the whole fan-out");
 
     world.run();
     served += others.iter().map(|member| world.received(*member).len()).sum::<usize>();
@@ -74,7 +74,7 @@ fn two_people_chat_while_the_users_of_new_members_are_read() {
     world.run();
     world.send(ann, "bob", 1, "2");
     world.run();
-    assert_eq!(world.received(bob), [2], "the two wait for what others need");
+    assert_eq!(world.received(bob), [2], "the chat waited for unrelated reads");
     assert!(world.answer(added).is_none());
     world.release_reads();
     world.run();
@@ -121,7 +121,7 @@ fn two_people_chat_while_thousands_become_members() {
         received = world.received(bob);
     }
     assert_eq!(received, [2]);
-    assert!(world.answer(added).is_none(), "the two waited for all new members");
+    assert!(world.answer(added).is_none(), "the chat waited for all new members");
     world.run();
     assert!(matches!(world.answer(added), Some(Reply::Done)));
 }
@@ -130,13 +130,13 @@ fn two_people_chat_while_thousands_become_members() {
 #[test]
 fn slots_in_which_somebody_writes_come_before_others_with_new_members() {
     let (mut world, pairs, added) = chat_beside_new_members(64, 5);
-    assert!(world.turn(), "the first slots have their new members");
+    assert!(world.turn(), "the first Raft groups applied their new members");
     for (n, (ann, _)) in pairs.iter().enumerate() {
         world.send(*ann, &format!("b{n}"), 1, "2");
     }
     let (mut waiting, mut turns) = (pairs, 0);
     while !waiting.is_empty() {
-        assert!(world.turn(), "somebody got nothing");
+        assert!(world.turn(), "a recipient got nothing");
         waiting.retain(|(_, bob)| world.received(*bob).is_empty());
         turns += 1;
     }
@@ -185,7 +185,7 @@ fn who_logs_in_between_the_slices_of_a_group_gets_only_what_comes_later() {
     assert_eq!(
         world.heard(again).len(),
         1,
-        "the answer to its CONNECT, and no message that it reads"
+        "only the CONNACK, and no earlier message"
     );
     assert_eq!(world.received(members[1_498]), [1]);
     world.send_wait(members[0], "g", 2, "2");

@@ -123,7 +123,7 @@ fn a_bad_upgrade_gets_an_http_answer() {
         assert_eq!((seen, failed), (vec![], Some(WireError::Upgrade(error))), "{request}");
         let text = String::from_utf8(out.clone()).unwrap();
         assert!(text.starts_with(&format!("HTTP/1.1 {status} ")), "{text}");
-        assert!(text.ends_with(&format!("\r\nX-Cause: no WebSocket: {error}\r\n\r\n")), "{text}");
+        assert!(text.ends_with(&format!("\r\nX-Cause: WebSocket upgrade failed: {error}\r\n\r\n")), "{text}");
         assert_eq!(feed(&mut inbound, UPGRADE.as_bytes(), &mut out), (vec![], None));
         assert_eq!(out.len(), text.len());
     };

@@ -176,7 +176,7 @@ impl World {
                 return;
             }
         }
-        panic!("the shards never come to rest");
+        panic!("the shards never became idle");
     }
 
     /// Steps every shard once and returns whether work remains.
@@ -233,7 +233,7 @@ impl World {
                     }
                 }
                 Effect::Reply { token, reply } => {
-                    assert!(self.replies.insert(token, reply).is_none(), "answered twice");
+                    assert!(self.replies.insert(token, reply).is_none(), "duplicate reply");
                 }
                 Effect::Forward { .. } | Effect::LeaderKnown { .. } | Effect::ClusterKey { .. } => {
                 }
@@ -244,7 +244,7 @@ impl World {
                 Effect::Judge(candidate) => self.candidates.push_back((shard, *candidate)),
                 Effect::Reading { .. } => {}
                 Effect::Named { client, .. } => self.named.push(client),
-                Effect::Trace(step) => panic!("nobody wants {step:?}"),
+                Effect::Trace(step) => panic!("tracing is disabled: {step:?}"),
             }
         }
     }
@@ -335,7 +335,7 @@ impl World {
 
     /// Returns a verdict for the queued send at this index.
     pub(crate) fn judge(&mut self, place: usize, verdict: Verdict) {
-        let (shard, candidate) = self.candidates.remove(place).expect("a candidate");
+        let (shard, candidate) = self.candidates.remove(place).expect("a queued send");
         self.event(shard, Event::Judged { number: candidate.number, verdict });
         self.run();
     }
@@ -487,7 +487,7 @@ impl World {
         self.run();
         self.listen(client);
         let heard = self.heard.entry(client.0).or_default();
-        let place = heard.iter().position(|o| o["id"] == number).expect("an answer");
+        let place = heard.iter().position(|o| o["id"] == number).expect("a SENDACK");
         let result = &heard.remove(place)["result"];
         (
             result["reasonCode"].as_u64().unwrap(),
@@ -542,7 +542,7 @@ impl World {
     pub(crate) fn ask_wait(&mut self, id: &str, request: Request) -> Reply {
         let token = self.ask(id, request);
         self.run();
-        self.answer(token).expect("an answer")
+        self.answer(token).expect("a reply")
     }
 
     pub(crate) fn group(&mut self, id: &str, members: &[&str]) {

@@ -45,7 +45,7 @@ impl Store {
             match row {
                 Row::Message(m) => {
                     let old = self.messages.insert((m.channel.clone(), m.seq), m);
-                    assert!(old.is_none(), "G2: a seq was given twice");
+                    assert!(old.is_none(), "G2: a seq was assigned twice");
                 }
                 Row::Sent { channel, uid, seq } => {
                     self.sent.insert((channel, uid), seq);
@@ -183,7 +183,7 @@ impl Store {
             }),
             Read::User(uid) => Rows::User(self.user(uid)),
             Read::Users(uids) => Rows::Users(uids.iter().map(|uid| self.user(uid)).collect()),
-            Read::Scan(_) => Rows::Failed("the world has no searches".into()),
+            Read::Scan(_) => Rows::Failed("the mock store does not support scans".into()),
             Read::Messages { channel, first, last, count_max, from_start } => {
                 let all: Vec<_> = self
                     .messages

@@ -3,7 +3,7 @@
 //! | Output above | Response |
 //! |---|---|
 //! | a quarter of the limit | stalled readers are disconnected, largest backlog first |
-//! | half of it | the machine is told to suspend fan-out |
+//! | half of it | the state machine suspends fan-out |
 //! | the limit | a large write disconnects a client whose previous send is still in flight |
 //! | twice the limit | a large write disconnects any client |
 //!

@@ -89,7 +89,7 @@ impl Conns {
             Err(fault) => {
                 let why =
                     if let TlsFault::Plain = fault { "no TLS".into() } else { fault.to_string() };
-                tracing::debug!(%why, "a TLS connection ends");
+                tracing::debug!(reason = %why, "closing connection after TLS error");
                 self.close(id, now_ms);
                 Taken::Wrong { must_tell: is_known }
             }

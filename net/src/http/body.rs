@@ -109,9 +109,9 @@ impl HttpBody {
 /// A failure while streaming a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PieceError {
-    #[error("it has broken off")]
+    #[error("request body was interrupted")]
     Gone,
-    #[error("nothing more has come for too long")]
+    #[error("request body read timed out")]
     Silent,
 }
 

@@ -2,7 +2,7 @@
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "in a handshake every frame but those that belong there is a fault of the peer"
+    reason = "any other frame is a protocol error during the handshake"
 )]
 
 use std::{
@@ -72,7 +72,7 @@ impl Accepted {
     fn respond(wire: &Rc<Wire>, frame: &Frame, size_max: usize) {
         let size = frame.body_size();
         if size > size_max {
-            tracing::warn!(size, "an answer is larger than a link carries");
+            tracing::warn!(size, "response exceeds link frame limit; closing link");
             wire.cut();
         } else if wire.queue(frame).is_err() {
             wire.cut();
@@ -97,7 +97,7 @@ impl Inner {
         if hello.side.node == self.settings.node {
             return Err(if hello.side.incarnation == self.settings.incarnation {
                 let text = format!(
-                    "this is node {} itself: its own address stands among those of its peers",
+                    "node {} connected to itself: its own address is listed as a peer",
                     self.settings.node.0
                 );
                 Refusal::new(RefusalCode::Itself, text)
@@ -108,7 +108,7 @@ impl Inner {
         self.judge_side(&hello.side, &hello.disks)?;
         if hello.wanted != self.handle.shard().0 {
             let text = format!(
-                "node {} has {} shards, there is no shard {}",
+                "node {} has {} shards; shard {} does not exist",
                 self.settings.node.0, self.settings.shard_count, hello.wanted
             );
             return Err(Refusal::new(RefusalCode::NoSuchShard, text));
@@ -264,7 +264,7 @@ pub(crate) async fn serve(inner: Rc<Inner>, fuse: Rc<Fuse>, greeted: Greeted, gr
     let (info, held) = match welcome {
         Ok(welcome) => welcome,
         Err(NoLink::Gone(error)) => {
-            tracing::debug!(%address, %error, "a link was not taken");
+            tracing::debug!(%address, %error, "peer handshake failed");
             return wire.cut();
         }
         Err(NoLink::Refused(refusal)) => {
@@ -272,9 +272,9 @@ pub(crate) async fn serve(inner: Rc<Inner>, fuse: Rc<Fuse>, greeted: Greeted, gr
             let node = Hello::decode(&hello).map_or(0, |hello| hello.side.node.0);
             if refusal.code == RefusalCode::Later {
                 // One of the nodes is still starting.
-                tracing::debug!(%address, node, %refusal, "a link is to come later");
+                tracing::debug!(%address, node, reason = %refusal, "peer link deferred");
             } else {
-                inner.tell_of_stranger(address, &format!("node {node} hears: {refusal}"));
+                inner.tell_of_stranger(address, &format!("node {node}: {refusal}"));
             }
             return inner.refuse(&wire, &mut reading, refusal).await;
         }
@@ -319,7 +319,7 @@ pub(crate) async fn serve(inner: Rc<Inner>, fuse: Rc<Fuse>, greeted: Greeted, gr
             Err(error) => break error,
         }
     };
-    tracing::debug!(node = info.node.0, shard = info.shard, %error, "a link has ended");
+    tracing::debug!(node = info.node.0, shard = info.shard, %error, "incoming link closed");
     while !accepted.is_over() && inner.intake.has_frames_of(&accepted) {
         inner.handle.pause().await;
     }
@@ -336,7 +336,7 @@ async fn welcome(
     got: &Bytes,
 ) -> Result<(HelloInfo, Held), NoLink> {
     let hello =
-        Hello::decode(got).ok_or_else(|| WireError::Io("a hello that can't be read".to_owned()))?;
+        Hello::decode(got).ok_or_else(|| WireError::Io("malformed hello".to_owned()))?;
     let version = inner.judge_hello(&hello, address)?;
     wire.ensure_is(hello.side.node)?;
     let secret = inner.identity.secret();

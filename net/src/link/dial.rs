@@ -2,7 +2,7 @@
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "in a handshake every frame but those that belong there is a fault of the peer"
+    reason = "any other frame is a protocol error during the handshake"
 )]
 
 use std::{
@@ -46,7 +46,7 @@ pub(crate) enum DialError {
     Hello { address: SocketAddr, source: WireError },
     #[error("{0}")]
     Refused(Refusal),
-    #[error("its shards answer as different nodes")]
+    #[error("peer shards report different node identities")]
     Mixed,
 }
 
@@ -269,7 +269,7 @@ async fn say_hello(
         other => return Err(failed(FrameError::OutOfPlace(other.kind()).into())),
     };
     let challenge = Challenge::decode(&got)
-        .ok_or_else(|| failed(WireError::Io("its challenge can't be read".to_owned())))?;
+        .ok_or_else(|| failed(WireError::Io("malformed challenge".to_owned())))?;
     let other = &challenge.side;
     let info = HelloInfo {
         version: challenge.version,
@@ -359,9 +359,7 @@ impl Inner {
         let (own, other) = (self.identity.cluster_id(), side.cluster_id);
         if own != 0 && other != 0 && own != other {
             let text = format!(
-                "node {} belongs to cluster {other:016x}, whose disk has taken {} writes, and node {} to cluster \
-                 {own:016x}, with {}: check the addresses of the peers; if one of the two is to join the other, start \
-                 it on an empty directory",
+                "node {} belongs to cluster {other:016x} ({} disk writes) and node {} to cluster {own:016x} ({} disk writes): check the peer addresses; to join one node to the other's cluster, start it with an empty data directory",
                 side.node.0,
                 disks.writes(),
                 self.settings.node.0,
@@ -377,8 +375,7 @@ impl Inner {
         let (own, other) = (self.settings.slot_count, side.slot_count);
         if own != other {
             let text = format!(
-                "node {} shares its slots among {other} Raft groups, node {} among {own}: of two nodes without data one \
-                 takes over the number of the other, a cluster keeps its own",
+                "node {} has {other} Raft groups but node {} has {own}: a node without data adopts its peer's count, and an existing cluster keeps its own",
                 side.node.0, self.settings.node.0
             );
             return Err(Refusal::new(RefusalCode::SlotCount, text));
@@ -400,7 +397,7 @@ impl Inner {
             && side.node != expected
         {
             let text = format!(
-                "{address} answers as node {}, not as node {}: check the addresses of the peers",
+                "{address} is node {}, expected node {}: check the peer addresses",
                 side.node.0, expected.0
             );
             return Err(Refusal::new(RefusalCode::OtherNode, text));
@@ -411,8 +408,7 @@ impl Inner {
 
 pub(crate) fn no_version(min: u8, max: u8) -> Refusal {
     let text = format!(
-        "link versions {min} to {max} are spoken on one side and {VERSION_MIN} to {VERSION_MAX} on \
-         the other: upgrade one release at a time"
+        "link versions {min} to {max} are incompatible with {VERSION_MIN} to {VERSION_MAX}: upgrade one release at a time"
     );
     Refusal::new(RefusalCode::Version, text)
 }

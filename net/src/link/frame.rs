@@ -112,19 +112,19 @@ pub enum Frame {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The length exceeds the limit. Detected before allocation.
-    #[error("a frame of {size} bytes, more than {max}")]
+    #[error("frame of {size} bytes exceeds the limit of {max}")]
     TooLarge { size: usize, max: usize },
     /// A frame without a kind.
-    #[error("an empty frame")]
+    #[error("empty frame")]
     Empty,
     /// A kind that this version does not know.
-    #[error("a frame of unknown kind {0}")]
+    #[error("unknown frame kind {0}")]
     Kind(u8),
     /// A body that is shorter than its kind needs.
-    #[error("a frame of kind {0:?} that is too short")]
+    #[error("truncated {0:?} frame")]
     Short(Kind),
     /// The frame is invalid in this role or state.
-    #[error("a frame of kind {0:?} out of place")]
+    #[error("unexpected {0:?} frame")]
     OutOfPlace(Kind),
 }
 
@@ -329,7 +329,7 @@ impl FrameReader {
     }
 
     /// Returns the next complete frame. The stream is unusable after an error.
-    #[expect(clippy::should_implement_trait, reason = "a Result of an Option, as parsers have it")]
+    #[expect(clippy::should_implement_trait, reason = "returns Result<Option<_>>, as is usual for parsers")]
     pub fn next(&mut self) -> Result<Option<Frame>, FrameError> {
         let held = self.buffer.get(self.start..).unwrap_or_default();
         let Some(&head) = held.first_chunk::<4>() else {

@@ -260,7 +260,7 @@ impl Inner {
     ) {
         match reason {
             NoHello::Nothing => {
-                tracing::debug!(%address, "no hello came on the port of the links");
+                tracing::debug!(%address, "no valid hello received on cluster port");
             }
             NoHello::Fault(mut session, fault) => {
                 self.tell_of_stranger(address, &fault.to_string());
@@ -303,10 +303,10 @@ impl Inner {
         let now_ms = self.now_ms();
         let told_ms = self.stranger_told_ms.get();
         if told_ms.is_some_and(|told_ms| now_ms < told_ms + STRANGER_PAUSE_MS) {
-            tracing::debug!(%address, "a link was refused: {text}");
+            tracing::debug!(%address, reason = %text, "peer link rejected");
         } else {
             self.stranger_told_ms.set(Some(now_ms));
-            tracing::warn!(%address, "a link was refused: {text}");
+            tracing::warn!(%address, reason = %text, "peer link rejected");
         }
     }
 }

@@ -171,16 +171,16 @@ impl LinkSettings {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LinkError {
     /// There is no bundle to that node now. Nothing was sent.
-    #[error("node {} can't be reached", .0.0)]
+    #[error("node {} is unreachable", .0.0)]
     Unreachable(NodeId),
     /// The message exceeds the size limit. Nothing was sent, and a retry cannot succeed.
-    #[error("{size} bytes, more than a link carries ({max})")]
+    #[error("message of {size} bytes exceeds the link limit of {max}")]
     TooLarge { size: usize, max: usize },
     /// The link failed. The message may have been delivered.
-    #[error("the link failed: {0}")]
+    #[error("link failed: {0}")]
     Broken(String),
     /// The peer rejected the link.
-    #[error("refused: {0}")]
+    #[error("rejected: {0}")]
     Refused(Refusal),
 }
 
@@ -258,7 +258,7 @@ impl Links {
         let (sender, arrivals) = flume::bounded(ARRIVAL_COUNT_MAX);
         let door = Door { sender, waker: handle.waker() };
         if identity.open_door(handle.shard().0, door).is_none() {
-            tracing::error!(shard = handle.shard().0, "the shard has links already");
+            tracing::error!(shard = handle.shard().0, "links already initialized for shard");
         }
         let links = Self(Rc::new(Inner {
             handle: handle.clone(),

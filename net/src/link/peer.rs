@@ -70,7 +70,7 @@ impl Peer {
     /// Closes the links and stops the reconnect task.
     pub(crate) fn end(self) {
         if let Some(bundle) = &self.bundle {
-            bundle.end("it is not wanted any more");
+            bundle.end("peer removed");
         }
         self.kick.notify();
     }
@@ -181,7 +181,7 @@ impl Inner {
             let bundle = peer.bundle.clone();
             drop(peers);
             if let Some(bundle) = bundle {
-                self.reset(&bundle, "the node has another address");
+                self.reset(&bundle, "peer address changed");
             }
             return;
         }
@@ -267,7 +267,7 @@ impl Inner {
                 .filter(|peer| peer.generation == generation && peer.address() == address);
             let Some(peer) = peer else {
                 drop(peers);
-                bundle.end("it is not wanted any more");
+                bundle.end("peer removed or address changed");
                 return None;
             };
             peer.bundle = Some(Rc::clone(&bundle));
@@ -283,7 +283,7 @@ impl Inner {
             rt::spawn(read(Rc::clone(self), Rc::clone(&bundle), place, reading));
         }
         self.count_links();
-        tracing::debug!(node = node.0, shards = info.shard_count, "a node is up");
+        tracing::debug!(node = node.0, shards = info.shard_count, "peer connected");
         let up = PeerState::Up { incarnation: info.incarnation, shard_count: info.shard_count };
         self.flush_intake(node);
         self.inbound.peer(node, up);
@@ -311,7 +311,7 @@ impl Inner {
         }
         if is_current {
             self.count_links();
-            tracing::info!(node = bundle.node.0, reason, "the links to a node were reset");
+            tracing::info!(node = bundle.node.0, reason, "peer links reset");
             self.inbound.peer(bundle.node, PeerState::Down);
         }
     }
@@ -331,7 +331,7 @@ impl Inner {
                 told = Some(refusal);
             }
         }
-        tracing::debug!(node = node.0, %error, "a node can't be reached");
+        tracing::debug!(node = node.0, %error, "peer unreachable");
         if let Some(refusal) = told {
             self.inbound.refused(node, refusal);
         }

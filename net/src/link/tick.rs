@@ -68,7 +68,7 @@ impl Inner {
         for (bundle, silence_max_ms) in bundles {
             let silent_ms = bundle.silent_ms(now_ms, self.settings.ping_ms);
             if silent_ms > silence_max_ms && !is_late {
-                self.reset(&bundle, &format!("no answer for {silent_ms} ms"));
+                self.reset(&bundle, &format!("no response for {silent_ms} ms"));
             } else {
                 self.ping(&bundle);
             }

@@ -27,10 +27,10 @@ use super::{Refusal, RefusalCode};
 
 /// Reported when only the peer uses TLS.
 pub(crate) const OTHER_IS_TLS: &str =
-    "the other node speaks TLS: cluster.tls must be set on all nodes or none";
+    "the peer uses TLS: cluster.tls must be set on all nodes or none";
 /// Reported when only this node uses TLS.
 pub(crate) const OTHER_IS_PLAIN: &str =
-    "the other node does not speak TLS: cluster.tls must be set on all nodes or none";
+    "the peer does not use TLS: cluster.tls must be set on all nodes or none";
 
 /// Prefix of the URI subject alternative name that binds a certificate to a node, as in
 /// `jindou://node/7`.
@@ -64,7 +64,7 @@ impl fmt::Debug for PemFile<'_> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
     /// The file lacks the expected PEM item.
-    #[error("{file} holds no {what} in PEM form")]
+    #[error("{file} contains no {what} in PEM format")]
     Missing { file: String, what: &'static str },
     /// The file is malformed or unsupported.
     #[error("{files}: {reason}")]
@@ -150,10 +150,10 @@ impl LinkTls {
 /// A certificate is not valid for the node that presents it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotOfNode {
-    #[error("node {0} shows a certificate that belongs to {1}")]
+    #[error("node {0} presented a certificate that belongs to {1}")]
     Other(u64, String),
     #[error(
-        "the certificate of node {0} lacks the name {NODE_NAME}{0}, which cluster.tls.nodeIdOn wants"
+        "the certificate of node {0} lacks the name {NODE_NAME}{0}, which cluster.tls.nodeIdOn requires"
     )]
     Nobody(u64),
 }
@@ -189,7 +189,7 @@ fn unusable(file: PemFile<'_>, reason: String) -> TlsError {
 }
 
 fn bad_certificate(file: PemFile<'_>, error: &Error) -> TlsError {
-    unusable(file, format!("a certificate can't be used: {}", text(error)))
+    unusable(file, format!("invalid certificate: {}", text(error)))
 }
 
 fn missing(file: PemFile<'_>, what: &'static str) -> TlsError {
@@ -200,7 +200,7 @@ pub(crate) fn broken_pem(file: PemFile<'_>, what: &'static str, error: &pem::Err
     if matches!(error, pem::Error::NoItemsFound) {
         missing(file, what)
     } else if matches!(error, pem::Error::MissingSectionEnd { .. }) {
-        unusable(file, "it has a BEGIN line without its END line".to_owned())
+        unusable(file, "BEGIN line has no matching END line".to_owned())
     } else {
         unusable(file, error.to_string())
     }
@@ -232,11 +232,11 @@ fn roots(file: PemFile<'_>) -> Result<RootCertStore, TlsError> {
 pub(crate) enum TlsFault {
     #[error("{OTHER_IS_PLAIN}")]
     Plain,
-    #[error("the peer closed it")]
+    #[error("connection closed by peer")]
     Closed,
-    #[error("its certificate is not accepted: {0}")]
+    #[error("invalid peer certificate: {0}")]
     Certificate(String),
-    #[error("the other node does not accept the certificate of this one: {0}")]
+    #[error("the peer rejected this node's certificate: {0}")]
     Unaccepted(String),
     #[error("TLS: {0}")]
     Other(String),
@@ -283,7 +283,7 @@ pub(crate) fn peer_name(address: &str) -> Result<ServerName<'static>, TlsFault> 
         return Ok(ServerName::from(ip));
     }
     ServerName::try_from(bare.to_owned())
-        .map_err(|_| TlsFault::Other(format!("no certificate can bear the name {bare:?}")))
+        .map_err(|_| TlsFault::Other(format!("invalid server name {bare:?}")))
 }
 
 /// One end of a TLS connection.

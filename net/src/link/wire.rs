@@ -45,7 +45,7 @@ const UNSENT_SIZE: u32 = 128 << 10;
 /// A fatal link error.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum WireError {
-    #[error("the peer closed it")]
+    #[error("connection closed by peer")]
     Closed,
     #[error("{0}")]
     Io(String),
@@ -53,7 +53,7 @@ pub(crate) enum WireError {
     Frame(#[from] FrameError),
     #[error("{0}")]
     Tls(#[from] TlsFault),
-    #[error("the peer takes nothing: {0} bytes wait")]
+    #[error("peer is not reading: {0} bytes queued")]
     TooSlow(usize),
 }
 

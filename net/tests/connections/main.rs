@@ -208,7 +208,7 @@ fn a_slow_reader_costs_only_itself() {
         let begin = Instant::now();
         // Write until the server disconnects.
         loop {
-            assert!(begin.elapsed() < PATIENCE, "the slow reader was not cut off");
+            assert!(begin.elapsed() < PATIENCE, "the slow reader was not disconnected");
             check_echo(&mut other, b"still here");
             match slow.write(&chunk) {
                 Ok(_) => {}
@@ -309,7 +309,7 @@ fn bytes_after_a_close_reach_nobody() {
                             is_closed = true;
                             outbox.effects.push(Effect::Close { conn });
                         }
-                        Event::Closed { .. } => panic!("told of its own close"),
+                        Event::Closed { .. } => panic!("Closed event after a local close"),
                         _ => {}
                     }
                 }
@@ -348,7 +348,7 @@ fn a_refused_connection_is_closed_and_its_place_comes_back() {
                 let mut stream = node.connect();
                 stream.write_all(b"x").is_ok() && stream.read_exact(&mut [0]).is_ok()
             },
-            || "the place did not come back".to_owned(),
+            || "the permit was not released".to_owned(),
         );
         check_echo(&mut held[0], b"still in");
     }
@@ -371,7 +371,7 @@ fn places_are_used_again_with_another_id() {
         for _ in 0..50 {
             let mut stream = node.connect();
             let id = u64::from_be_bytes(read(&mut stream, 8).try_into().unwrap());
-            assert!(id > 0 && seen.insert(id), "{id} came twice");
+            assert!(id > 0 && seen.insert(id), "duplicate ID {id}");
             drop(stream);
             node.wait_for(0, |counters| counters.open.get());
         }

@@ -241,7 +241,7 @@ impl Node {
         let begin = Instant::now();
         loop {
             let left = PATIENCE.saturating_sub(begin.elapsed());
-            let seen = self.events.recv_timeout(left).expect("nothing of that kind came");
+            let seen = self.events.recv_timeout(left).expect("timed out waiting for event");
             if let Some(found) = find(seen) {
                 return found;
             }

@@ -76,8 +76,8 @@ pub(crate) fn lose_only_the_end(pair: &impl Pair) {
 pub(crate) fn answer_or_say_that_they_failed(pair: &impl Pair) {
     pair.wait_for(true);
     for slot in 0..5 {
-        let answer = pair.ask(slot, "who is there?");
-        assert_eq!(answer(), Some(format!("{} {slot} who is there?", slot % 2)));
+        let answer = pair.ask(slot, "ping");
+        assert_eq!(answer(), Some(format!("{} {slot} ping", slot % 2)));
     }
     let answer = pair.ask(1, "nothing");
     pair.cut();

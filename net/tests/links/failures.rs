@@ -161,7 +161,7 @@ fn a_peer_that_does_not_read_costs_its_own_bundle() {
             links.send(NodeId(2), FIRST, fill).is_ok()
         }) {
             sent += 1;
-            assert!(sent < 100, "no bound");
+            assert!(sent < 100, "output limit not enforced");
             assert!(a.on(0, |links| links.status()[0].queue_size) <= 9 << 20);
         }
         assert!(sent >= 8);

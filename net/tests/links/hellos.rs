@@ -49,7 +49,7 @@ fn each_refusal_says_what_to_do() {
         let newer = with(&|h| (h.version_min, h.version_max) = (3, 4));
         check(&newer, RefusalCode::Version, "link versions 3 to 4");
         let itself = with(&|h| (h.side.node, h.side.incarnation) = (NodeId(1), 100));
-        check(&itself, RefusalCode::Itself, "this is node 1 itself");
+        check(&itself, RefusalCode::Itself, "node 1 connected to itself");
         let twin = with(&|h| h.side.node = NodeId(1));
         check(&twin, RefusalCode::InUse, "each node needs its own WK_CLUSTER_NODEID");
         let stranger = with(&|h| h.side.cluster_id = 8);
@@ -58,10 +58,10 @@ fn each_refusal_says_what_to_do() {
         check(
             &slots,
             RefusalCode::SlotCount,
-            "node 2 shares its slots among 256 Raft groups, node 1 among 64",
+            "node 2 has 256 Raft groups but node 1 has 64",
         );
         let far = with(&|h| h.wanted = 2);
-        check(&far, RefusalCode::NoSuchShard, "node 1 has 2 shards, there is no shard 2");
+        check(&far, RefusalCode::NoSuchShard, "node 1 has 2 shards; shard 2 does not exist");
         let outsider = with(&|h| h.side.node = NodeId(20));
         check(&outsider, RefusalCode::NotMember, "node 20 is not a member");
         // The result is the same after a handoff to another shard.
@@ -136,7 +136,7 @@ fn an_address_where_another_node_lives_is_not_taken_for_the_peer() {
         a.dial(3, b.address);
         let refusal = a.wait_for_refusal();
         assert_eq!(refusal.code, RefusalCode::OtherNode);
-        assert!(refusal.text.contains("answers as node 2, not as node 3"), "{refusal}");
+        assert!(refusal.text.contains("is node 2, expected node 3"), "{refusal}");
     }
 }
 

@@ -33,9 +33,9 @@ use crate::{
 };
 
 const OTHER_IS_TLS: &str =
-    "the other node speaks TLS: cluster.tls must be set on all nodes or none";
+    "the peer uses TLS: cluster.tls must be set on all nodes or none";
 const OTHER_IS_PLAIN: &str =
-    "the other node does not speak TLS: cluster.tls must be set on all nodes or none";
+    "the peer does not use TLS: cluster.tls must be set on all nodes or none";
 
 /// A test CA.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
@@ -176,7 +176,7 @@ fn the_certificate_must_bear_the_host_of_the_address() {
         a.dial(2, b.address);
         let refusal = a.wait_for_refusal();
         assert_eq!(refusal.code, RefusalCode::Tls);
-        assert!(refusal.text.contains("its certificate is not accepted"), "{refusal}");
+        assert!(refusal.text.contains("invalid peer certificate"), "{refusal}");
         assert!(refusal.text.contains("not valid for name"), "{refusal}");
         let at = format!("localhost:{}", b.address.port());
         a.on(0, |links| links.set_peer(NodeId(2), Some(at)));
@@ -202,7 +202,7 @@ fn a_certificate_that_names_a_node_is_good_for_no_other() {
             dialer.dial(other, address);
             let refusal = dialer.wait_for_refusal();
             assert_eq!(refusal.code, RefusalCode::Tls);
-            let text = "node 2 shows a certificate that belongs to jindou://node/1";
+            let text = "node 2 presented a certificate that belongs to jindou://node/1";
             assert!(refusal.text.contains(text), "{refusal}");
             let at = address.to_string();
             let answer = dialer.wait_on(0, move |links| links.control_at(at, Bytes::new()));
@@ -222,7 +222,7 @@ fn a_certificate_that_names_a_node_is_good_for_no_other() {
         c.wait_for_up(5);
     }
     assert!(first.clone().of_node(NodeId(1), true).is_ok());
-    assert!(first.of_node(NodeId(2), false).is_err(), "a node that shows it would not start");
+    assert!(first.of_node(NodeId(2), false).is_err(), "another node's certificate must fail startup");
     assert!(authority.node().of_node(NodeId(1), false).is_ok());
     assert!(authority.node().of_node(NodeId(1), true).is_err());
 }
@@ -239,8 +239,8 @@ fn a_certificate_of_another_ca_is_refused_with_a_text() {
         let shown = other.pair(&["127.0.0.1"]).tls(&authority).unwrap();
         let c = node(driver, 3, 1, Some(shown));
         for (dialer, text) in [
-            (&a, "its certificate is not accepted"),
-            (&c, "the other node does not accept the certificate of this one"),
+            (&a, "invalid peer certificate"),
+            (&c, "the peer rejected this node's certificate"),
         ] {
             dialer.dial(2, b.address);
             let refusal = dialer.wait_for_refusal();
@@ -408,7 +408,7 @@ fn a_peer_that_does_not_read_costs_its_own_bundle() {
             links.send(NodeId(2), place, fill).is_ok()
         }) {
             sent += 1;
-            assert!(sent < 100, "no bound");
+            assert!(sent < 100, "output limit not enforced");
             assert!(a.on(0, |links| links.status()[0].queue_size) <= 9 << 20);
         }
         assert!(sent >= 8);

@@ -118,9 +118,9 @@ fn control_messages_go_to_peers_and_to_addresses() {
         let (a, b) = two(driver);
         a.wait_for_up(2);
         let answer = a.wait_on(0, |links| {
-            links.control(NodeId(2), Place::Shard(ShardId(0)), Bytes::from_static(b"who leads?"))
+            links.control(NodeId(2), Place::Shard(ShardId(0)), Bytes::from_static(b"leader"))
         });
-        assert_eq!(answer.unwrap(), "1 who leads?");
+        assert_eq!(answer.unwrap(), "1 leader");
         // A response may take longer than the idle timeout of member links.
         let at = b.address.to_string();
         let slow = Bytes::from_static(b"slow");

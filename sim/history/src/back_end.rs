@@ -56,7 +56,7 @@ fn check_statuses(history: &History, found: &mut Findings) {
         let mut sessions = history.sessions.iter().filter(|session| session.uid == uid);
         let is_there = sessions.any(|session| session.closed.is_none());
         if is_there != is_told {
-            let text = format!("{uid} was told online: {is_told}, and is: {is_there}");
+            let text = format!("{uid}: reported online is {is_told}, but connected is {is_there}");
             found.add("webhook", text);
         }
     }
@@ -84,7 +84,7 @@ fn check_logouts(history: &History, heal: u64, found: &mut Findings) {
         let left = sessions.find(|session| session.open < *sent && stays(session.closed));
         if let Some(session) = left.filter(|_| is_calm(history, heal, (*sent, due))) {
             let (node, open) = (session.node, session.open);
-            let text = format!("{uid} is at {node} since {open}, and was logged out at {sent}");
+            let text = format!("{uid} is still connected to {node} since {open}, despite a logout at {sent}");
             found.add("logout", text);
         }
     }
@@ -106,7 +106,7 @@ fn check_unacked(history: &History, heal: u64, found: &mut Findings) {
         }
         for id in ids {
             if !told.contains(&(*id, uid)) {
-                let text = format!("{uid} went at {at} without {id}, and nobody was told");
+                let text = format!("{uid} disconnected at {at} with {id} unacknowledged, but got no msg.offline");
                 found.add("webhook", text);
             }
         }

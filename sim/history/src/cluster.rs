@@ -101,7 +101,7 @@ fn check_writes(history: &History, waits: &Waits<'_>, heal: u64, found: &mut Fin
             if longest.0 > heal {
                 let wait = Duration::from_nanos(longest.0);
                 let text = format!(
-                    "{channel} acknowledged nothing for {wait:?} from {} on, with a majority alive",
+                    "{channel} acknowledged nothing for {wait:?} from {}, despite a quorum",
                     longest.1
                 );
                 found.add("G12", text);
@@ -129,7 +129,7 @@ fn check_silence(history: &History, limits: &Limits, found: &mut Findings) {
         if Duration::from_nanos(wait) >= limits.answer && !history.faults.iter().any(touched) {
             let (what, node) = (&silence.what, silence.node);
             let wait = Duration::from_nanos(wait);
-            found.add("G12", format!("{node} answered nothing for {wait:?} to {what}"));
+            found.add("G12", format!("node {node} did not respond to {what} within {wait:?}"));
         }
     }
 }
@@ -289,7 +289,7 @@ fn check_spread(history: &History, fault: &Fault, found: &mut Findings) {
     };
     let missing = fault.nodes.iter().find(|node| !spread.nodes.contains_key(*node));
     if let Some(node) = missing {
-        found.add("G14", format!("{node} joined and is in no list of slots"));
+        found.add("G14", format!("node {node} joined but hosts no Raft group"));
     }
     let uneven = |numbers: &mut dyn Iterator<Item = u32>| {
         let (mut low, mut high) = (u32::MAX, 0);
@@ -299,9 +299,9 @@ fn check_spread(history: &History, fault: &Fault, found: &mut Findings) {
         high.saturating_sub(low) > 1
     };
     if uneven(&mut spread.nodes.values().map(|counts| counts.0)) {
-        found.add("G14", format!("replicas are not even: {:?}", spread.nodes));
+        found.add("G14", format!("replicas are unbalanced: {:?}", spread.nodes));
     }
     if uneven(&mut spread.nodes.values().map(|counts| counts.1)) {
-        found.add("G14", format!("leaders are not even: {:?}", spread.nodes));
+        found.add("G14", format!("leaders are unbalanced: {:?}", spread.nodes));
     }
 }

@@ -11,7 +11,7 @@
     clippy::indexing_slicing,
     clippy::unwrap_used,
     clippy::wildcard_enum_match_arm,
-    reason = "a test stops at the first answer that makes no sense"
+    reason = "test code panics on invalid responses"
 )]
 
 mod back_end;

@@ -47,13 +47,13 @@ pub(super) fn check(facts: &Facts<'_>, found: &mut Findings) {
 fn check_order(facts: &Facts<'_>, listing: &Listing, found: &mut Findings) {
     let uid = &listing.uid;
     if !listing.places.is_sorted_by_key(|place| Reverse((place.timestamp, place.id))) {
-        found.add("list", format!("{uid} got its conversations as {:?}", listing.places));
+        found.add("list", format!("conversations of {uid} are out of order: {:?}", listing.places));
     }
     for place in &listing.places {
         let last = facts.settled.get(place.channel.as_str()).and_then(|read| read.messages.last());
         if let Some(last) = last.filter(|last| last.id != place.id) {
             let (channel, id) = (&place.channel, last.id);
-            found.add("list", format!("{channel} stands by {} for {uid}, not {id}", place.id));
+            found.add("list", format!("{channel} is listed with message {} for {uid}, expected {id}", place.id));
         }
     }
 }

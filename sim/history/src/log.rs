@@ -117,7 +117,7 @@ fn check_known(history: &History, messages: &BTreeMap<Key<'_>, Message<'_>>, fou
             continue;
         };
         if message.attempts.iter().all(|attempt| attempt.is_refused()) {
-            found.add("G5", format!("{key:?} was refused and is there"));
+            found.add("G5", format!("{key:?} was rejected but stored"));
         } else if at < message.sent && message.attempts.iter().any(|one| one.is_rate_limited()) {
             found.add("G5", format!("{key:?} was rejected and appeared before its retry"));
         }
@@ -287,7 +287,7 @@ fn check_forward(history: &History, found: &mut Findings) {
             match seen {
                 Seen::Known(seq) => known = known.max(seq),
                 Seen::Read(last) if last < known => {
-                    found.add("G7", format!("{channel} went back for {reader}: {last} < {known}"));
+                    found.add("G7", format!("{channel} regressed for {reader}: {last} < {known}"));
                 }
                 Seen::Read(_) => {}
             }

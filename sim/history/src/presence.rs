@@ -31,12 +31,12 @@ pub(super) fn check(history: &History, limits: &Limits, found: &mut Findings) {
             if let Some(session) = sessions.iter().copied().find(lives).filter(|_| !is_online) {
                 let (of, open) = (session.node, session.open);
                 let text = format!(
-                    "{node} calls {uid} offline at {at}, who is connected to {of} since {open}"
+                    "node {node} reports {uid} offline at {at}, despite a connection to {of} since {open}"
                 );
                 found.add("G11", text);
             }
             if is_online && !sessions.iter().any(lived) {
-                found.add("G11", format!("{node} calls {uid} online at {at}, who is not"));
+                found.add("G11", format!("node {node} reports {uid} online at {at} without a connection"));
             }
         }
     }

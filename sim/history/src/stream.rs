@@ -101,7 +101,7 @@ impl<'a> Wanted<'a> {
 
     fn wrong_with(&self, seen: &StreamSeen) -> Option<String> {
         if self.is_closed && !seen.is_closed {
-            return Some("it was closed and is open".to_owned());
+            return Some("still open after an acknowledged close".to_owned());
         }
         if !self.is_certain {
             return None;
@@ -115,14 +115,14 @@ impl<'a> Wanted<'a> {
             }
             match more.get_mut(word) {
                 Some(left) if *left > 0 => *left -= 1,
-                _ => return Some(format!("{word} stands where {:?} should", next.peek())),
+                _ => return Some(format!("found {word}, expected {:?}", next.peek())),
             }
         }
         if let Some(missing) = next.peek() {
-            return Some(format!("{missing} was answered and is missing"));
+            return Some(format!("{missing} was acknowledged but is missing"));
         }
         let again = doubled(&words).filter(|_| self.knows_repeats);
-        again.map(|word| format!("{word} stands twice"))
+        again.map(|word| format!("{word} is duplicated"))
     }
 }
 

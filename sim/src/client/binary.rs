@@ -69,7 +69,7 @@ impl Speech for Binary {
     fn read(&mut self, mut bytes: Vec<u8>) -> Vec<Said> {
         let (mut all, mut out) = (Vec::new(), Vec::new());
         let mut feed = self.inbound.feed(&mut bytes);
-        while let Some(incoming) = feed.next(&mut out).expect("frames of our own") {
+        while let Some(incoming) = feed.next(&mut out).expect("server frames are valid") {
             let Incoming::Frame(frame) = incoming else { panic!("no frame: {incoming:?}") };
             all.push(match frame {
                 Frame::Connack(connack) => {
@@ -116,9 +116,9 @@ fn lengthen(frame: &[u8], payload: &[u8]) -> Vec<u8> {
 }
 
 fn received(recv: &Recv<'_>, cipher: &Cipher) -> Said {
-    assert!(cipher.verify_recv(recv), "{recv:?} has another's key");
+    assert!(cipher.verify_recv(recv), "invalid message key in {recv:?}");
     let mut payload = Vec::new();
-    cipher.open(recv.payload, &mut payload).expect("it was sealed for us");
+    cipher.open(recv.payload, &mut payload).expect("payload decrypts");
     Said::Recv {
         channel: Channel::shown(recv.channel_id, recv.channel_type.into()),
         message: Stored {

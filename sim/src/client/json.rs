@@ -62,7 +62,7 @@ fn said(object: &Value) -> Said {
         (Some("recv"), _) => received(params),
         (Some("disconnect"), _) => Said::End,
         (Some("event"), _) | (None, "ping") => Said::Other,
-        (Some(other), _) => panic!("a strange {other}"),
+        (Some(other), _) => panic!("unexpected method {other}"),
         (None, "connect") => Said::Login(reason == SUCCESS),
         (None, place) => Said::Ack {
             place: place.parse().expect("the number of a send"),

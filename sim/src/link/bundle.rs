@@ -141,7 +141,7 @@ impl Links {
         body: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, String>> {
         let Some(link) = self.0.link(to, place) else {
-            return async move { Err(format!("node {} can't be reached", to.0)) }.boxed_local();
+            return async move { Err(format!("node {} is unreachable", to.0)) }.boxed_local();
         };
         let (sender, receiver) = oneshot::channel();
         link.ask(None, body, sender);
@@ -156,7 +156,7 @@ impl Links {
     ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), String>> {
         let shard = self.0.clone();
         let asked = async move {
-            let host = shard.host(&address).await.ok_or("nobody listens there")?;
+            let host = shard.host(&address).await.ok_or("connection refused")?;
             let (sender, receiver) = oneshot::channel();
             let (from, target, process) = (shard.node, host.shards[0].clone(), host.process);
             let (own, planted) = (shard.gate.clone(), shard.network.0.planted);
@@ -174,7 +174,7 @@ impl Links {
                     Err(refused) => drop(sender.send(Err(refused))),
                 }
             });
-            let answer = receiver.await.map_err(|_| "it ended".to_owned())??;
+            let answer = receiver.await.map_err(|_| "connection closed".to_owned())??;
             shard.network.cross(host.node, from).await;
             Ok((host.node, answer))
         };

@@ -20,7 +20,7 @@ impl Dice {
     }
 
     /// 64 bits.
-    #[expect(clippy::should_implement_trait, reason = "dice never end")]
+    #[expect(clippy::should_implement_trait, reason = "the stream is infinite")]
     pub fn next(&mut self) -> u64 {
         self.0.next_u64()
     }

@@ -205,7 +205,7 @@ impl Executor {
 
     /// Kills another process and drops its tasks.
     pub fn kill(&self, process: ProcessId) {
-        assert!(process != WORLD && self.process() != process, "nobody ends itself");
+        assert!(process != WORLD && self.process() != process, "cannot kill the current process or WORLD");
         let parked = {
             let dead = &mut self.0.processes.borrow_mut()[process.place()];
             dead.state = State::Dead;
@@ -325,7 +325,7 @@ impl Executor {
             }
             while !bell.is_rung.load(Ordering::Relaxed) {
                 if !self.poll_one() {
-                    assert!(self.advance(), "everybody waits, and nothing will happen");
+                    assert!(self.advance(), "deadlock: no ready tasks or timers");
                 }
             }
         }
@@ -365,7 +365,7 @@ impl Executor {
             (task.owner, work)
         };
         inner.polls.set(inner.polls.get() + 1);
-        assert!(inner.polls.get() < POLL_COUNT_MAX, "the tasks never come to rest");
+        assert!(inner.polls.get() < POLL_COUNT_MAX, "livelock: tasks keep running without time advancing");
         let poll = self.enter(owner, || {
             let poll = work.as_mut().poll(&mut Context::from_waker(&waker));
             if poll.is_pending() {

@@ -41,7 +41,7 @@ pub(super) async fn by_session(world: Rc<World>) {
         let (group, _) = &world.plan.groups[0];
         session.client.send(1, group, &attempt.client_msg_no, &attempt.payload);
         if let Some(reason) = answer(&mut session, &route).await {
-            assert_ne!(reason, SUCCESS, "it fits no frame");
+            assert_ne!(reason, SUCCESS, "an oversized payload was accepted");
             attempt.outcome = Outcome::Refused { reason };
         }
         let is_told = !matches!(

@@ -86,7 +86,7 @@ impl BackEnd {
             if let Some(found) = probe().await {
                 return found;
             }
-            assert!(self.world.now() < end, "a settled cluster does not answer");
+            assert!(self.world.now() < end, "the settled cluster did not respond");
             self.world.pause(Phase::Over, AGAIN).await;
         }
     }

@@ -175,7 +175,7 @@ impl World {
         let now = self.now();
         let fault = &mut self.history.borrow_mut().faults[place];
         fault.end = now;
-        self.cluster.story.tell(|| format!("{:?} of {:?} is over", fault.kind, fault.nodes));
+        self.cluster.story.tell(|| format!("{:?} of {:?} healed", fault.kind, fault.nodes));
     }
 
     fn pushed(&self, uid: &str, connection: u64, channel: &Channel, (message, at): (Stored, u64)) {
@@ -193,7 +193,7 @@ impl World {
 
     fn silent(&self, what: &str, node: NodeId, from: u64) {
         let silence = Silence { what: what.to_owned(), node: number(node), from, to: self.now() };
-        self.cluster.story.tell(|| format!("node {} is silent to {what}", node.0));
+        self.cluster.story.tell(|| format!("node {} did not respond to {what}", node.0));
         self.record(|h| h.silences.push(silence));
     }
 

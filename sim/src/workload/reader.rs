@@ -129,7 +129,7 @@ impl Reader {
             let mut missed = line.client.unread();
             missed.retain(|message| message.from != uid);
             let ids = missed.iter().map(|message| message.id).collect();
-            world.cluster.story.tell(|| format!("{uid} is gone without {ids:?}"));
+            world.cluster.story.tell(|| format!("{uid} disconnects with {ids:?} unacknowledged"));
             world.record(|h| h.unacked.push(Unacked { uid, connection, at: world.now(), ids }));
         }
         is_tunnel

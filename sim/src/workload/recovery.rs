@@ -48,7 +48,7 @@ impl World {
         let receiver = &self.cluster.receiver;
         match BURST_WRITERS.iter().find(|uid| receiver.has_offline_event(uid, start)) {
             Some(uid) => {
-                let text = format!("msg.offline names {uid}, whose main device is connected");
+                let text = format!("msg.offline names {uid}, whose master device is connected");
                 Err(Violation { rule: "webhook", text })
             }
             None => Ok(()),

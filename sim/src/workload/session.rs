@@ -31,7 +31,7 @@ impl Route {
                 let dice = Dice::of(self.dice.next(), "socket");
                 let patience = Duration::from_secs(3);
                 if let Some(client) = Client::login(&process, &login, dice, patience).await {
-                    self.world.cluster.story.tell(|| format!("{uid} is at node {}", node.0));
+                    self.world.cluster.story.tell(|| format!("{uid} connected to node {}", node.0));
                     let now = self.world.now();
                     let process = process.process;
                     return Some(Session { client, node, process, pinged: now, awake: now });

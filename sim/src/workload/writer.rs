@@ -206,7 +206,7 @@ impl Writer {
     fn acked(&mut self, flying: &mut VecDeque<Flying>, place: u64, ack: (u8, i64, u32)) {
         let found = flying.iter().position(|one| one.attempt.place == place);
         let one = found.and_then(|place| flying.remove(place));
-        let Some(mut one) = one else { panic!("{}: {place} is answered twice", self.uid()) };
+        let Some(mut one) = one else { panic!("{}: duplicate SENDACK for {place}", self.uid()) };
         let (reason, id, seq) = ack;
         let at = self.world.now();
         one.attempt.outcome = match reason {

@@ -36,10 +36,10 @@ impl Operator {
         if let Some(key) = self.read_drawn(LOGIN_KEY).await? {
             return Ok(Secret::new(key));
         }
-        let drawn = process::seed().map_err(|error| format!("no random bytes: {error}"))?;
+        let drawn = process::seed().map_err(|error| format!("failed to read random bytes: {error}"))?;
         self.control.write(vec![(LOGIN_KEY.to_owned(), drawn.to_vec())], true).await?;
         let key = self.read_drawn(LOGIN_KEY).await?;
-        key.map(Secret::new).ok_or_else(|| "the key of log-ins is not written".to_owned())
+        key.map(Secret::new).ok_or_else(|| "failed to store the login key".to_owned())
     }
 
     pub(in crate::node) fn logouts(&self, prefix: &str) -> Vec<Bytes> {
@@ -63,7 +63,7 @@ impl Operator {
                 Ok(drawn) => return drawn.into_iter().for_each(show),
                 // Waiting for peers is reported elsewhere.
                 Err(why) if why != told => {
-                    tracing::debug!("the manager token is not known yet: {why}");
+                    tracing::debug!(error = %why, "manager token not available yet");
                     told = why;
                 }
                 Err(_) => {}
@@ -77,13 +77,13 @@ impl Operator {
         if self.manager_token().is_some() || self.read_drawn(MANAGER_TOKEN).await?.is_some() {
             return Ok(None);
         }
-        let seed = process::seed().map_err(|error| format!("no random bytes: {error}"))?;
+        let seed = process::seed().map_err(|error| format!("failed to read random bytes: {error}"))?;
         let drawn: String =
             seed.iter().take(TOKEN_SIZE).map(|byte| format!("{byte:02x}")).collect();
         let entry = (MANAGER_TOKEN.to_owned(), drawn.clone().into_bytes());
         self.control.write(vec![entry], true).await?;
         let kept = self.read_drawn(MANAGER_TOKEN).await?;
-        let kept = kept.ok_or_else(|| "the manager token is not written".to_owned())?;
+        let kept = kept.ok_or_else(|| "failed to store the manager token".to_owned())?;
         // Another node may have committed its token first.
         Ok(Some(drawn).filter(|drawn| *drawn.as_bytes() == *kept))
     }
@@ -95,7 +95,7 @@ impl Operator {
             return Err(failure.to_string());
         }
         let Reply::ClusterKeys(keys) = reply else {
-            return Err("the shard answered another question".to_owned());
+            return Err("unexpected response from shard".to_owned());
         };
         Ok(keys.into_iter().find(|(key, _)| key == wanted).map(|(_, value)| value))
     }
@@ -105,15 +105,14 @@ impl Operator {
 /// stall the shard.
 fn show(token: String) {
     let text = format!(
-        "\nThis cluster has drawn its manager token, which is shown only now. Back ends and `jindou cluster` need it:\n\n  \
-         {token}\n\n"
+        "\nGenerated a manager token, which is shown only now. Backends and `jindou cluster` need it:\n\n  {token}\n\n"
     );
     let shown = thread::Builder::new().name("show".into()).spawn(move || {
         // The terminal may be gone.
         let _ = std::io::stdout().write_all(text.as_bytes());
     });
     if let Err(error) = shown {
-        tracing::error!("the manager token can't be shown ({error}): set managerToken");
+        tracing::error!(%error, "failed to print manager token; set managerToken");
     }
 }
 

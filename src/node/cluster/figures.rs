@@ -36,7 +36,7 @@ impl Operator {
             match select(told, Box::pin(self.control.pause(TELL_MAX))).await {
                 Either::Left((Ok(figures), _)) => Ok(figures),
                 Either::Left((Err(_), _)) | Either::Right(_) => {
-                    Err(format!("shard {shard} of this node does not answer"))
+                    Err(format!("shard {shard} of this node is not responding"))
                 }
             }
         });
@@ -242,7 +242,7 @@ mod tests {
             queue_size: 5,
             request_count: 3,
             resets: 1,
-            trouble: (!is_up).then(|| "no answer".to_owned()),
+            trouble: (!is_up).then(|| "timed out".to_owned()),
             refusal: None,
         }
     }
@@ -302,7 +302,7 @@ mod tests {
         assert_eq!((two.bytes_in, two.bytes_out, two.frames_in, two.frames_out), (20, 40, 2, 4));
         assert_eq!((two.queue_size, two.requests, two.resets, two.rtt_us), (10, 6, 2, Some(100)));
         assert!(!three.is_up && three.down_ms == Some(700) && three.rtt_us == Some(150));
-        assert_eq!(three.trouble.as_deref(), Some("no answer"));
+        assert_eq!(three.trouble.as_deref(), Some("timed out"));
         // A shard without a link to a peer counts as disconnected.
         assert!(!sum(&[one, shard(vec![], vec![])]).peers.iter().any(|peer| peer.is_up));
     }
@@ -332,7 +332,7 @@ mod tests {
         );
         let figures = sum(&[away]);
         assert_eq!(figures.groups.short, [SlotId(4), SlotId(9)]);
-        assert_eq!(figures.groups.needed, [NodeId(1), NodeId(2)], "of three two are left");
+        assert_eq!(figures.groups.needed, [NodeId(1), NodeId(2)], "two of three voters remain");
         assert_eq!(figures.groups.non_voting, 1);
         let refusals: Vec<_> = figures.peers.iter().map(|peer| peer.refusal.clone()).collect();
         assert_eq!(refusals, [None, Some(refusal.to_string())]);

@@ -73,12 +73,12 @@ impl Host for NodeHost {
     }
 
     fn draw(&self) -> Result<[u8; 32], String> {
-        process::seed().map_err(|error| format!("the system gives no random bytes: {error}"))
+        process::seed().map_err(|error| format!("failed to read random bytes: {error}"))
     }
 
     fn listen(&self) -> Result<(), String> {
         let listening = self.listeners.take().into_iter().try_for_each(|at| self.links.listen(at));
-        listening.map_err(|error| format!("other nodes can't be accepted: {error}"))
+        listening.map_err(|error| format!("failed to listen for peers: {error}"))
     }
 
     fn set_peer(&self, node: NodeId, addresses: Vec<String>) {
@@ -141,7 +141,7 @@ impl Host for NodeHost {
     fn report(&self, asked: String) -> LocalBoxFuture<'static, Result<String, String>> {
         let api = self.api.get().and_then(Weak::upgrade);
         async move {
-            let api = api.ok_or("the node begins, or ends")?;
+            let api = api.ok_or("the node is starting or stopping")?;
             api.report(&asked).await
         }
         .boxed_local()

@@ -65,10 +65,7 @@ impl LinkInbound for Inbound {
                     self.handle.push(Event::Remote { from: from.node, envelope });
                 }
             }
-            Err(error) => tracing::error!(
-                "envelopes of node {} are not understood and dropped: {error}",
-                from.node.0
-            ),
+            Err(error) => tracing::error!(node = from.node.0, %error, "failed to decode envelopes; dropping them"),
         }
     }
 
@@ -85,10 +82,10 @@ impl LinkInbound for Inbound {
         // Every shard has its own links; log only once.
         if self.handle.shard() == ShardId(0) {
             match state {
-                PeerState::Up { .. } => tracing::info!("node {} is reached", node.0),
-                PeerState::Down => tracing::warn!("node {} is not reached any more", node.0),
-                PeerState::Dead => tracing::warn!("node {} counts as dead", node.0),
-                PeerState::Removed => tracing::info!("node {} is removed", node.0),
+                PeerState::Up { .. } => tracing::info!(node = node.0, "peer connected"),
+                PeerState::Down => tracing::warn!(node = node.0, "peer unreachable"),
+                PeerState::Dead => tracing::warn!(node = node.0, "peer declared dead"),
+                PeerState::Removed => tracing::info!(node = node.0, "peer removed"),
             }
             if let (PeerState::Up { .. }, Some((_, control))) = (state, self.inner.get()) {
                 control.greet(node);
@@ -124,9 +121,9 @@ impl LinkInbound for Inbound {
         }
         if refusal.code == RefusalCode::Later {
             // One of the two nodes is still starting.
-            return tracing::info!("no links with node {} yet: {refusal}", node.0);
+            return tracing::info!(node = node.0, reason = %refusal, "peer link not ready yet");
         }
-        tracing::error!("node {} refuses this node: {refusal}", node.0);
+        tracing::error!(node = node.0, reason = %refusal, "peer rejected this node");
         if refusal.code == RefusalCode::Cluster {
             self.health.note_stranger(node, refusal.to_string());
         }

@@ -44,7 +44,7 @@ impl Operator {
                 Ok(LogPage { entries: lines.into_iter().map(view).collect(), applied, last })
             }
             ControlResponse::Failed { reason, .. } => Err(reason),
-            _ => Err("the node answered another question".to_owned()),
+            _ => Err("unexpected response from node".to_owned()),
         }
     }
 }

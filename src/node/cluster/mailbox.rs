@@ -87,7 +87,7 @@ impl Mailboxes {
         answered
             .into_recv_async()
             .await
-            .unwrap_or_else(|_| ControlResponse::later("the shard has ended"))
+            .unwrap_or_else(|_| ControlResponse::later("the shard has stopped"))
     }
 
     /// Requests a shard's metrics. The channel disconnects if the shard does not exist.

@@ -5,7 +5,7 @@
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "an answer of any other kind than the one asked for is a fault, whatever kinds there will be"
+    reason = "any unexpected response variant is an error, including future ones"
 )]
 
 mod drawn;
@@ -86,7 +86,7 @@ impl ClusterParts {
             health: health.clone(),
             slots,
         };
-        let dice = || process::seed().context("the system gives no random bytes");
+        let dice = || process::seed().context("failed to read random bytes");
         let secret = settings.secret.as_deref().map(Secret::configured);
         let incarnation = dice()?.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
         let shard_count = settings.control.shard_count;

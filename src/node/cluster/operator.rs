@@ -197,7 +197,7 @@ impl Operator {
                 lost: slots(told.lost),
             }),
             ControlResponse::Failed { reason, .. } => Err(reason),
-            _ => Err("the first shard answered another question".to_owned()),
+            _ => Err("unexpected response from the first shard".to_owned()),
         }
     }
 
@@ -225,7 +225,7 @@ impl Operator {
         let mut voters = ids(&group.voters);
         self.control.metadata().read(|all| voters.retain(|id| !all.drained.contains(id)));
         let next = next_leader(&voters, leader);
-        let to = next.ok_or("there is nobody else to lead the slot")?;
+        let to = next.ok_or("no other node can lead the slot")?;
         let request = ControlRequest::Transfer { slot: slot.0, to: to.0 };
         outcome(self.control.ask(leader, Place::Slot(slot), request, CHANGE_MAX).await)
     }

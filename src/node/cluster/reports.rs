@@ -43,9 +43,9 @@ fn read(response: ControlResponse) -> Result<String, String> {
     match response {
         ControlResponse::Report { told } => Ok(told),
         ControlResponse::Failed { reason, .. } if reason.contains("unknown variant") => {
-            Err("it runs an older release, which does not tell".to_owned())
+            Err("the node runs an older release that does not support this report".to_owned())
         }
         ControlResponse::Failed { reason, .. } => Err(reason),
-        _ => Err("the node answered another question".to_owned()),
+        _ => Err("unexpected response from node".to_owned()),
     }
 }

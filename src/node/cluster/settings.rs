@@ -43,12 +43,11 @@ impl ClusterSettings {
         if let Some((seed, _)) = &seed {
             anyhow::ensure!(
                 *seed != node,
-                "cluster.seed (WK_CLUSTER_SEED) names this node itself: name a member of the cluster"
+                "cluster.seed (WK_CLUSTER_SEED) refers to this node itself: use an existing cluster member"
             );
             anyhow::ensure!(
                 cluster.server_addr.is_some(),
-                "cluster.seed needs cluster.serverAddr (WK_CLUSTER_SERVERADDR), at which the others \
-                 reach this node"
+                "cluster.seed requires cluster.serverAddr (WK_CLUSTER_SERVERADDR), the address at which peers reach this node"
             );
         }
         let own = members.iter().find(|(id, _)| *id == node).map(|(_, addr)| addr.clone());
@@ -88,7 +87,7 @@ fn read_tls(files: &TlsFiles, node: NodeId) -> anyhow::Result<LinkTls> {
     let key = read("keyFile", &files.key)?;
     let ca = read("caFile", &files.ca)?;
     let tls = LinkTls::new(pem(&cert), pem(&key), pem(&ca))?;
-    tls.of_node(node, files.node_id_on).with_context(|| format!("{} is of no use", cert.0))
+    tls.of_node(node, files.node_id_on).with_context(|| format!("{} is invalid", cert.0))
 }
 
 fn pem((name, bytes): &(String, Vec<u8>)) -> PemFile<'_> {
@@ -114,7 +113,7 @@ mod tests {
         }
         let error = read_tls(&files).unwrap_err().to_string();
         let wanted =
-            format!("cluster.tls.caFile {} holds no certificate in PEM form", ca.display());
+            format!("cluster.tls.caFile {} contains no certificate in PEM format", ca.display());
         assert_eq!(error, wanted);
     }
 }

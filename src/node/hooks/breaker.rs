@@ -66,7 +66,7 @@ mod tests {
         breaker.note(true, start, start);
         let before = start.checked_sub(patience).unwrap();
         rests.extend((0..16).filter_map(|_| breaker.note(false, before, start)));
-        assert_eq!(rests, [Duration::from_secs(1)], "only failures in a row count, and once");
+        assert_eq!(rests, [Duration::from_secs(1)], "only consecutive failures open the circuit, once");
         let mut lets = |ms| breaker.lets_call(at(ms), patience);
         assert_eq!([lets(999), lets(1_000), lets(1_499), lets(1_500)], [false, true, false, true]);
         assert_eq!(breaker.note(false, at(1_500), at(1_600)), Some(Duration::from_secs(2)));

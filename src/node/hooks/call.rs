@@ -35,7 +35,7 @@ pub(super) enum CallError {
     Call(#[from] ureq::Error),
     #[error("status {0}")]
     Status(u16),
-    #[error("the answer is no list of verdicts: {0}")]
+    #[error("the response is not a list of verdicts: {0}")]
     Body(#[from] serde_json::Error),
     #[error("{got} verdicts for {wanted} message(s)")]
     Count { got: usize, wanted: usize },

@@ -116,9 +116,9 @@ impl Desk {
                 self.go_on(round);
             }
             Ok(Err(error)) => {
-                self.fail(round, &format!("plugin {no} answers what is none: {error}"))
+                self.fail(round, &format!("plugin {no} returned an invalid response: {error}"))
             }
-            Err(error) => self.fail(round, &format!("plugin {no} gives no verdict: {error}")),
+            Err(error) => self.fail(round, &format!("plugin {no} returned no verdict: {error}")),
         }
     }
 

@@ -185,7 +185,7 @@ impl Hooks {
 
 fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> anyhow::Result<()> {
     let thread = thread::Builder::new().name(name).stack_size(STACK_SIZE);
-    thread.spawn(run).context("no thread for hooks")?;
+    thread.spawn(run).context("failed to spawn hook thread")?;
     Ok(())
 }
 
@@ -193,7 +193,7 @@ fn read_words(path: &Path) -> anyhow::Result<Words> {
     let named = || format!("hooks.words {}", path.display());
     let file = fs::read(path).with_context(|| format!("cannot read {}", named()))?;
     let words = Words::read(&file).with_context(named)?;
-    tracing::info!("{} word(s) are looked for in what clients send", words.count());
+    tracing::info!(count = words.count(), "loaded word list");
     Ok(words)
 }
 
@@ -208,7 +208,7 @@ fn watch(path: &Path, words: &RwLock<Words>) {
             seen = now;
             match read_words(path) {
                 Ok(new) => *words.write().unwrap_or_else(PoisonError::into_inner) = new,
-                Err(error) => tracing::error!("the list of words in use stays: {error:#}"),
+                Err(error) => tracing::error!(error = %format_args!("{error:#}"), "word list reload failed; keeping previous list"),
             }
         }
     }
@@ -290,16 +290,16 @@ impl Desk {
                 self.show(passed);
                 if !left.is_empty() {
                     self.failures.fetch_add(1, Ordering::Relaxed);
-                    self.remind("hooks.beforeSend answers what is no verdict");
+                    self.remind("hooks.beforeSend returned an invalid verdict");
                     self.go_without(left);
                 }
             }
             Err(error) => {
                 self.failures.fetch_add(1, Ordering::Relaxed);
-                self.remind(&format!("hooks.beforeSend gives no verdict: {error}"));
+                self.remind(&format!("hooks.beforeSend request failed: {error}"));
                 if let Some(rest) = rest {
                     let rest = rest.as_secs();
-                    self.remind(&format!("hooks.beforeSend is not called for {rest} s"));
+                    self.remind(&format!("hooks.beforeSend circuit breaker open for {rest} s"));
                 }
                 self.go_without(cases);
             }
@@ -340,7 +340,7 @@ impl Desk {
     fn remind(&self, text: &str) {
         let now_ms = u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         if self.told.lock().is_ok_and(|mut told| told.reminds(text, now_ms)) {
-            tracing::warn!("{text}");
+            tracing::warn!(error = text, "moderation hook failed");
         }
     }
 }

@@ -24,9 +24,9 @@ struct Ends {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WordsError {
-    #[error("it is no text in UTF-8")]
+    #[error("the file is not valid UTF-8")]
     Text,
-    #[error("it has more than {COUNT_MAX} words")]
+    #[error("the list has more than {COUNT_MAX} words")]
     TooMany,
     #[error("{0}")]
     Build(#[from] BuildError),
@@ -245,7 +245,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_masked_has_the_same_length_and_nothing_left(text in "[aAbB *\u{200b}é你]{0,30}") {
+        fn masking_is_complete_and_preserves_length(text in "[aAbB *\u{200b}é你]{0,30}") {
             let words = Words::read("ab\n*b*\n你b".as_bytes()).unwrap();
             if let Some(masked) = words.mask_text(&text) {
                 prop_assert_eq!(masked.chars().count(), text.chars().count());

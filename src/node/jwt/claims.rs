@@ -57,7 +57,7 @@ fn whole(value: &Value) -> Option<u64> {
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "it is within bounds"
+        reason = "the range is checked"
     )]
     let of_float = |float: f64| (0.0..1e15).contains(&float).then_some(float as u64);
     value.as_u64().or_else(|| value.as_f64().and_then(of_float))

@@ -1,7 +1,7 @@
 //! Verification keys for client JWTs, from PEM or a JWKS. Each key's type determines its algorithm;
 //! the token header is used only to select a key.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "enums of a library, which grow")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "the library's enums may gain variants")]
 
 use jindou_core::token::TokenFault;
 use jsonwebtoken::{
@@ -36,7 +36,7 @@ pub(super) struct Parties {
 pub(super) enum KeysError {
     #[error("neither public keys in PEM form nor a JWKS")]
     Form,
-    #[error("no key of use: {0}")]
+    #[error("no usable key: {0}")]
     Useless(&'static str),
 }
 
@@ -69,7 +69,7 @@ impl Keys {
             let set: Set = serde_json::from_str(text).map_err(|_| KeysError::Form)?;
             set.keys.iter().take(COUNT_MAX).map(|key| of_jwk(key, is_private)).collect()
         };
-        let (mut good, mut why) = (Vec::new(), "there is none");
+        let (mut good, mut why) = (Vec::new(), "the key set is empty");
         for key in keys {
             match key {
                 Ok((name, algorithm, key)) => {
@@ -158,20 +158,20 @@ fn blocks(text: &str) -> impl Iterator<Item = &str> {
 
 fn of_pem(block: &str) -> Found {
     if block.lines().next().is_some_and(|line| line.contains("PRIVATE")) {
-        return Err("that is a private key: the node wants the public one");
+        return Err("expected a public key, found a private key");
     }
     let block = block.as_bytes();
     let rsa = DecodingKey::from_rsa_pem(block).map(|key| (Algorithm::RS256, key));
     let found = rsa
         .or_else(|_| DecodingKey::from_ec_pem(block).map(|key| (Algorithm::ES256, key)))
         .or_else(|_| DecodingKey::from_ed_pem(block).map(|key| (Algorithm::EdDSA, key)));
-    let (algorithm, key) = found.map_err(|_| "not a public key of RSA, P-256 or Ed25519")?;
+    let (algorithm, key) = found.map_err(|_| "not an RSA, P-256 or Ed25519 public key")?;
     ensure_size(algorithm, &key)?;
     Ok((None, algorithm, key))
 }
 
 fn of_jwk(key: &Value, is_private: bool) -> Found {
-    let jwk = Jwk::deserialize(key).map_err(|_| "it can't be read")?;
+    let jwk = Jwk::deserialize(key).map_err(|_| "malformed JWK")?;
     let (algorithm, told) = match &jwk.algorithm {
         AlgorithmParameters::RSA(_) => (Algorithm::RS256, KeyAlgorithm::RS256),
         AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P256 => {
@@ -182,7 +182,7 @@ fn of_jwk(key: &Value, is_private: bool) -> Found {
         }
         AlgorithmParameters::OctetKey(_) if is_private => (Algorithm::HS256, KeyAlgorithm::HS256),
         AlgorithmParameters::OctetKey(_) => return Err("a secret must come from a file"),
-        _ => return Err("its kind is none of RSA, P-256, Ed25519 and oct"),
+        _ => return Err("the key type must be RSA, P-256, Ed25519 or oct"),
     };
     let common = &jwk.common;
     let is_to_verify = common
@@ -191,9 +191,9 @@ fn of_jwk(key: &Value, is_private: bool) -> Found {
         .is_none_or(|of| *of == PublicKeyUse::Signature)
         && common.key_operations.as_ref().is_none_or(|all| all.contains(&KeyOperations::Verify));
     if !is_to_verify || common.key_algorithm.is_some_and(|algorithm| algorithm != told) {
-        return Err("it is for something else than RS256, ES256, EdDSA or HS256");
+        return Err("not a verification key for RS256, ES256, EdDSA or HS256");
     }
-    let key = DecodingKey::from_jwk(&jwk).map_err(|_| "it can't be read")?;
+    let key = DecodingKey::from_jwk(&jwk).map_err(|_| "malformed JWK")?;
     ensure_size(algorithm, &key)?;
     Ok((jwk.common.key_id, algorithm, key))
 }
@@ -204,11 +204,11 @@ fn ensure_size(algorithm: Algorithm, key: &DecodingKey) -> Result<(), &'static s
         DecodingKeyKind::RsaModulusExponent { n, .. } => n.len(),
     };
     match algorithm {
-        Algorithm::RS256 if size < RSA_SIZE_MIN => Err("RSA wants 2048 bits or more"),
+        Algorithm::RS256 if size < RSA_SIZE_MIN => Err("RSA requires at least 2048 bits"),
         Algorithm::HS256 if size < SECRET_SIZE_MIN => {
-            Err("HS256 wants a secret of 32 bytes or more")
+            Err("HS256 requires a secret of at least 32 bytes")
         }
-        Algorithm::ES256 if size != P256_SIZE => Err("of the elliptic curves only P-256 is taken"),
+        Algorithm::ES256 if size != P256_SIZE => Err("only P-256 is supported for ECDSA"),
         _ => Ok(()),
     }
 }
@@ -321,7 +321,7 @@ yXv+ucabZjDOW2eq63JcsV+t72BKHOuxkI2S5SmmO1aJ3Sx1RrFuetCa9TVnPLrw
             |size: usize| json!({"keys": [{"kty": "oct", "k": code(vec![7; size])}]}).to_string();
         for (text, why) in [
             ("hello", "neither public keys in PEM form nor a JWKS"),
-            (r#"{"keys": []}"#, "there is none"),
+            (r#"{"keys": []}"#, "the key set is empty"),
             (SHORT_RSA, "2048 bits"),
             (&p384.public_key_pem(), "only P-256"),
             (&p384.serialize_pem(), "private key"),

@@ -95,12 +95,12 @@ impl Desk {
             Ok(Some(keys)) => {
                 let mut known = self.keys.write().unwrap_or_else(PoisonError::into_inner);
                 if known.as_ref().is_none_or(|known| known.count() != keys.count()) || was_away {
-                    tracing::info!("clientJwt.keys: {} key(s) in force", keys.count());
+                    tracing::info!(count = keys.count(), "loaded clientJwt.keys");
                 }
                 *known = Some(Arc::new(keys));
             }
             Err(error) if !was_away => {
-                tracing::warn!("clientJwt.keys can't be read, what was read before stays: {error}");
+                tracing::warn!(%error, "failed to load clientJwt.keys; keeping previous keys");
             }
             Err(_) => {}
         }
@@ -125,7 +125,7 @@ impl Jwts {
         let parties = Parties { issuer: issuer.clone(), audience: audience.clone() };
         let mut source = Source::new(keys, parties, tls);
         let first = match source.is_file() {
-            true => source.read().context("clientJwt.keys is of no use")?,
+            true => source.read().context("failed to load clientJwt.keys")?,
             false => None,
         };
         let (shards, answers): (Vec<_>, Vec<_>) =
@@ -141,13 +141,13 @@ impl Jwts {
         for _ in 0..shard_count.div_ceil(SHARDS_PER_THREAD) {
             let (desk, shown, asking) = (desk.clone(), shown.clone(), asking.clone());
             let check = move || shown.iter().for_each(|check| desk.check(check, &asking));
-            thread::Builder::new().name("jwt".into()).spawn(check).context("no thread for JWTs")?;
+            thread::Builder::new().name("jwt".into()).spawn(check).context("failed to spawn JWT worker thread")?;
         }
         let keeper = desk.clone();
         thread::Builder::new()
             .name("jwt-keys".into())
             .spawn(move || keeper.keep(source, &asked))
-            .context("no thread for the keys of JWTs")?;
+            .context("failed to spawn JWT key refresh thread")?;
         Ok(Some(Self { waiting, desk, answers: answers.into() }))
     }
 

@@ -102,13 +102,13 @@ impl Streams {
 
 /// Finishes a stream with an error event.
 async fn give_up_stream(api: &Api, stream_no: &str, stream: &Stream) {
-    let error = ("stream.error", json!({"error": "the plugin has ended"}));
+    let error = ("stream.error", json!({"error": "the plugin disconnected"}));
     for (kind, payload) in [error, ("stream.finish", json!({}))] {
         let mut tries = 1;
         while let Err(error) = append(api, stream_no, &stream.place, (kind, payload.clone())).await
         {
             if tries == END_TRIES {
-                tracing::warn!(plugin = stream.caller.no, "its stream is left open: {error}");
+                tracing::warn!(plugin = stream.caller.no, %error, "failed to abort plugin stream; it remains open");
                 return;
             }
             tries += 1;
@@ -223,7 +223,7 @@ async fn messages_of(
         return Err(failed(failure));
     }
     let Reply::Messages(found) = reply else {
-        return Err(failed("the channel's node gives another answer"));
+        return Err(failed("unexpected response from the channel's node"));
     };
     let mut messages = Vec::new();
     for message in found.iter() {
@@ -252,7 +252,7 @@ async fn conversations(api: &Api, asked: ConversationsReq) -> Result<Conversatio
 
 /// Forwards an HTTP request to a plugin on any node; the default target is the calling plugin.
 async fn forward(api: &Api, own: &str, asked: ForwardReq) -> Result<HttpResponse, AskError> {
-    let request = asked.request.ok_or_else(|| failed("there is no request"))?;
+    let request = asked.request.ok_or_else(|| failed("missing request"))?;
     let mut headers = HeaderMap::new();
     for (name, value) in &request.headers {
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {

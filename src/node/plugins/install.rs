@@ -51,7 +51,7 @@ impl Host {
             let _ = pieces.send_async(None).await;
             Ok::<_, String>(())
         });
-        let taken = taken.await.map_err(|_| "the file takes too long".to_owned());
+        let taken = taken.await.map_err(|_| "upload timed out".to_owned());
         drop(pieces);
         let written = answered.into_recv_async().await;
         taken??;
@@ -89,7 +89,7 @@ impl Host {
             let _ = answer.send(work(&self.uploads).map_err(|error| error.to_string()));
         });
         working.map_err(|error| error.to_string())?;
-        answered.into_recv_async().await.unwrap_or_else(|_| Err("there is no answer".to_owned()))
+        answered.into_recv_async().await.unwrap_or_else(|_| Err("the install worker exited unexpectedly".to_owned()))
     }
 }
 

@@ -370,7 +370,7 @@ mod tests {
             (calls.get(), given_up(&batches))
         };
         assert_eq!(tell(1..=8), (1 + 8, 8));
-        assert_eq!(tell(9..=108), (1 + FEW, 108), "no message seems to be wanted");
+        assert_eq!(tell(9..=108), (1 + FEW, 108), "the event type appears unsupported");
         assert_eq!(tell(109..=111), (1 + 3, 108));
         assert_eq!(*taken.borrow(), [109, 111]);
         assert_eq!(aside.iter().map(|aside| aside.dispatch.number).collect::<Vec<_>>(), [110]);
@@ -378,12 +378,12 @@ mod tests {
 
     #[test]
     fn a_receiver_that_fails_and_restarts_hears_who_is_online() {
-        let answers = ["500", "500", "away", "taken"];
+        let answers = ["500", "500", "down", "ok"];
         let (mut calls, taken) = (answers.into_iter(), Rc::new(RefCell::new(Vec::new())));
         let log = taken.clone();
         let mut batches = batches(STATUS, move |body| match calls.next() {
             Some("500") => Err(CallError::Refused("500".to_owned())),
-            Some("away") => Err(CallError::Away("connection refused".to_owned())),
+            Some("down") => Err(CallError::Away("connection refused".to_owned())),
             _ => {
                 log.borrow_mut().push(String::from_utf8_lossy(body).into_owned());
                 Ok(())

@@ -124,7 +124,7 @@ async fn try_call(
     match monoio::time::timeout(call_max, calling).await {
         Ok(Ok((open, answer))) => (Some(open), answer),
         Ok(Err(error)) => (None, Err(error)),
-        Err(_) => (None, Err(CallError::Late(format!("no answer in {call_max:?}")))),
+        Err(_) => (None, Err(CallError::Late(format!("timed out after {call_max:?}")))),
     }
 }
 
@@ -177,7 +177,7 @@ async fn call(addr: &str, sender: &mut SendRequest<Whole>, frame: Bytes) -> Resu
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
         match frame.map_err(|error| away(&error))?.into_data() {
             Ok(data) if bytes.len() + data.len() <= RESPONSE_SIZE_MAX => bytes.put(data),
-            Ok(_) => return Err(CallError::Refused("the answer is too long".to_owned())),
+            Ok(_) => return Err(CallError::Refused("response too large".to_owned())),
             Err(frame) => {
                 if let Ok(trailers) = frame.into_trailers() {
                     check_status(&trailers, size)?;
@@ -187,7 +187,7 @@ async fn call(addr: &str, sender: &mut SendRequest<Whole>, frame: Bytes) -> Resu
     }
     match event_status(&bytes) {
         Some(SUCCESS) => Ok(()),
-        Some(_) | None => Err(CallError::Refused("the receiver says that it failed".to_owned())),
+        Some(_) | None => Err(CallError::Refused("the receiver reported a failure".to_owned())),
     }
 }
 

@@ -61,7 +61,7 @@ impl Post for HttpPost {
 }
 
 /// Sets the JSON content type and, with a secret, the signature headers.
-pub(in crate::node) fn signed(
+pub(crate) fn signed(
     request: RequestBuilder<WithBody>,
     secret: Option<&Secret>,
     body: &[u8],
@@ -106,7 +106,7 @@ fn judge(status: u16) -> Result<(), CallError> {
 }
 
 /// Appends the event name to the URL's query.
-pub(in crate::node) fn with_event(url: &str, event: &str) -> String {
+pub(crate) fn with_event(url: &str, event: &str) -> String {
     let url = url.split_once('#').map_or(url, |(url, _)| url);
     let joint = match url.split_once('?') {
         None => "?",

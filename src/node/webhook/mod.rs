@@ -224,7 +224,7 @@ impl Desk {
     /// Drops events whose retry timeout has expired.
     fn give_up(&self, event: &str, events: impl ExactSizeIterator<Item = Taken>) {
         let (count, patience) = (events.len(), self.patience.as_secs());
-        tracing::warn!("webhook {event}: {count} event(s) given up, not taken in {patience} s");
+        tracing::warn!(event, count, timeout_s = patience, "webhook retry timeout expired; dropping events");
         self.count_given_up(count);
         self.end(events);
     }
@@ -232,8 +232,7 @@ impl Desk {
     /// Drops events that the receiver rejects.
     fn give_up_refused(&self, event: &str, events: impl ExactSizeIterator<Item = Taken>) {
         self.remind(&format!(
-            "webhook {event}: what the receiver refuses is given up. If it never wants them, leave \
-             {event} out of webhook.focusEvents"
+            "dropping {event} events that the receiver rejects; if it does not need them, omit {event} from webhook.focusEvents"
         ));
         self.count_given_up(events.len());
         self.end(events);
@@ -241,7 +240,7 @@ impl Desk {
 
     /// Drops a volatile event because the memory limit is reached.
     fn give_up_unkept(&self, event: Taken) {
-        self.remind("webhook msg.offline: too many events wait in memory, new ones are given up");
+        self.remind("the in-memory msg.offline queue is full; dropping new events");
         self.count_given_up(1);
         self.end(std::iter::once(event));
     }
@@ -253,14 +252,14 @@ impl Desk {
 
     fn count_failure(&self, event: &str, error: &CallError) {
         self.health.webhooks.failures.fetch_add(1, Ordering::Relaxed);
-        self.remind(&format!("webhook {event} is not taken and is tried again: {error}"));
+        self.remind(&format!("{event} request failed and will be retried: {error}"));
     }
 
     /// Logs a rate-limited warning.
     fn remind(&self, text: &str) {
         let now_ms = u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         if self.receiver.told.lock().is_ok_and(|mut told| told.reminds(text, now_ms)) {
-            tracing::warn!("{text}");
+            tracing::warn!(error = text, "webhook delivery failed");
         }
     }
 
@@ -462,7 +461,7 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
 fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> anyhow::Result<()> {
     let thread = thread::Builder::new().name(name).stack_size(STACK_SIZE);
-    thread.spawn(run).context("no thread for webhooks")?;
+    thread.spawn(run).context("failed to spawn webhook thread")?;
     Ok(())
 }
 

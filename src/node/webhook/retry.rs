@@ -45,12 +45,7 @@ impl Batches {
         aside: &mut Vec<Aside>,
     ) {
         let due = Instant::now() + ASIDE;
-        tracing::warn!(
-            "webhook {}: {} event(s) are refused and are tried again every {} s",
-            self.event,
-            refused.len(),
-            ASIDE.as_secs()
-        );
+        tracing::warn!(event = self.event, count = refused.len(), retry_interval_s = ASIDE.as_secs(), "webhook events rejected; retrying later");
         aside.extend(refused.into_iter().map(|dispatch| Aside { dispatch, begun, due }));
     }
 

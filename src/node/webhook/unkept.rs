@@ -17,7 +17,7 @@ const UID_SIZE: usize = 48;
 
 /// The memory budget of queued volatile events.
 #[derive(Default)]
-pub(in crate::node) struct Unkept {
+pub(crate) struct Unkept {
     size: Mutex<usize>,
     is_less: Condvar,
 }
@@ -33,7 +33,7 @@ fn size_of(dispatch: &Dispatch) -> usize {
 
 impl Unkept {
     /// Reserves space for an event; `false` if the budget is exhausted.
-    pub(in crate::node) fn add(&self, dispatch: &Dispatch) -> bool {
+    pub(crate) fn add(&self, dispatch: &Dispatch) -> bool {
         let Ok(mut size) = self.size.lock() else { return false };
         let more = *size + size_of(dispatch);
         // A single event may exceed the budget.
@@ -45,7 +45,7 @@ impl Unkept {
     }
 
     /// Releases the space of a delivered or rejected event.
-    pub(in crate::node) fn remove(&self, dispatch: &Dispatch) {
+    pub(crate) fn remove(&self, dispatch: &Dispatch) {
         if let Ok(mut size) = self.size.lock() {
             *size = size.saturating_sub(size_of(dispatch));
         }
@@ -104,7 +104,7 @@ mod tests {
         }
         assert_eq!((queue.len(), given_up()), (64, 36));
         webhooks.dispatch(event(1));
-        assert_eq!((queue.len(), given_up()), (65, 36), "a row remembers this one");
+        assert_eq!((queue.len(), given_up()), (65, 36), "stored events are exempt");
         webhooks.desk.unkept.remove(&event(u64::MAX));
         webhooks.dispatch(event(u64::MAX));
         assert_eq!((queue.len(), given_up()), (66, 36));

@@ -13,7 +13,7 @@
     clippy::unwrap_used,
     clippy::indexing_slicing,
     clippy::cast_possible_truncation,
-    reason = "a measurement, not a server"
+    reason = "benchmark"
 )]
 
 mod segments;

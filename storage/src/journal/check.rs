@@ -45,7 +45,7 @@ impl End {
     fn damaged(&self, reason: &str) -> OpenError {
         OpenError::Damaged {
             path: self.journal.clone(),
-            reason: format!("the batch at byte {} is not whole, and {reason}", self.place),
+            reason: format!("invalid batch at byte {}: {reason}", self.place),
         }
     }
 }
@@ -64,12 +64,7 @@ impl Sound {
     /// a bad checksum, and allocates whatever size a torn batch declares.
     pub(crate) fn mend(&self) -> Result<(), OpenError> {
         for end in &self.torn {
-            tracing::warn!(
-                "{}: what begins at byte {} was under way when the node ended, and is cut off; \
-                 nothing in it was acknowledged",
-                end.journal.display(),
-                end.place
-            );
+            tracing::warn!(path = %end.journal.display(), offset = end.place, "truncating torn journal write; no acknowledged data is affected");
             let cut = || {
                 let file = OpenOptions::new().write(true).open(&end.journal)?;
                 file.set_len(end.place)?;
@@ -115,7 +110,7 @@ pub(crate) fn check(path: &Path, synced: Synced, unsynced: Unsynced) -> Result<S
                 continue;
             };
             if synced == Synced::NOTHING {
-                let reason = "it is missing, so lost commits cannot be detected".to_owned();
+                let reason = "file is missing, so lost commits cannot be detected".to_owned();
                 return Err(OpenError::Damaged { path: synced::path_of(path), reason });
             }
             if let (None, Some(torn)) = (last, sound.torn.first()) {
@@ -124,7 +119,7 @@ pub(crate) fn check(path: &Path, synced: Synced, unsynced: Unsynced) -> Result<S
             // Compare numbered commits only. After a restart fjall resumes from the highest row
             // seqno, so it may reuse the seqno of its own batch that cleared a keyspace.
             if last_seqno >= Some(batch.seqno) {
-                let reason = format!("commit {number} counts for older than the one before it");
+                let reason = format!("sequence number of commit {number} is out of order");
                 return Err(OpenError::Damaged { path: journal, reason });
             }
             last_seqno = Some(batch.seqno);
@@ -154,7 +149,7 @@ pub(crate) fn check(path: &Path, synced: Synced, unsynced: Unsynced) -> Result<S
         }
     }
     let Some((end, is_torn)) = end else {
-        let reason = "it has no journal".to_owned();
+        let reason = "journal is missing".to_owned();
         return match synced.last {
             0 => Ok(sound),
             _ => Err(OpenError::Damaged { path: path.to_owned(), reason }),
@@ -169,7 +164,7 @@ pub(crate) fn check(path: &Path, synced: Synced, unsynced: Unsynced) -> Result<S
         return Ok(sound);
     };
     if last < synced.last {
-        let reason = format!("commits {} to {} were synced behind it", last + 1, synced.last);
+        let reason = format!("commits {} to {} were synced but are missing", last + 1, synced.last);
         return Err(end.damaged(&reason));
     }
     // Accept only numbers that fit in the remaining bytes. A payload can imitate a commit, but its
@@ -180,7 +175,7 @@ pub(crate) fn check(path: &Path, synced: Synced, unsynced: Unsynced) -> Result<S
         && last >= synced.first
         && is_followed(&end, is_possible).map_err(at(&end.journal))?
     {
-        return Err(end.damaged("younger ones are behind it"));
+        return Err(end.damaged("later commits follow it"));
     }
     Ok(sound)
 }
@@ -308,7 +303,7 @@ mod tests {
             let mut changed = whole(42);
             *changed.get_mut(place).unwrap() ^= 1;
             let journal = [whole(41), changed, whole(43)];
-            refused([&journal, &[]], 43, Unsynced::Last, ["3.jnl", "older than the one before it"]);
+            refused([&journal, &[]], 43, Unsynced::Last, ["3.jnl", "out of order"]);
         }
     }
 
@@ -323,7 +318,7 @@ mod tests {
     #[test]
     fn a_commit_behind_the_next_one_shows_that_that_was_synced() {
         let journal = |behind| [whole(45), torn(), whole(behind), whole(behind + 1)];
-        refused([&[], &journal(47)], 0, Unsynced::Last, ["4.jnl", "younger"]);
+        refused([&[], &journal(47)], 0, Unsynced::Last, ["4.jnl", "later commits"]);
         assert!(look([&[], &journal(47)], 0, Unsynced::Tail).is_ok());
         // A payload that imitates a commit has an implausible number.
         assert!(look([&[], &journal(4_700)], 0, Unsynced::Last).is_ok());

@@ -13,7 +13,7 @@ use crate::{
     error::StorageError,
 };
 
-pub(crate) const NAME: &str = "log carried";
+pub(crate) const NAME: &str = "log relocation";
 const TAG: u8 = 4;
 const VERSION: u8 = 1;
 

@@ -93,7 +93,7 @@ impl Era {
     }
 
     pub(crate) fn decode(value: &[u8]) -> Result<Self, StorageError> {
-        whole(NEW_NAME, "era", value, |value| {
+        whole(NEW_NAME, "index partition", value, |value| {
             Some(Self { number: value.u32()?, hint_count: value.u64()? })
         })
     }

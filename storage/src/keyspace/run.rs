@@ -113,7 +113,7 @@ pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Option<Run>, StorageErr
         _ => return Ok(None),
     };
     let run = body.and_then(|body| Run::parse(key, body));
-    run.map(Some).ok_or_else(|| StorageError::corrupt(NAME, "a run of messages"))
+    run.map(Some).ok_or_else(|| StorageError::corrupt(NAME, "invalid message run"))
 }
 
 #[cfg(test)]

@@ -410,7 +410,7 @@ impl LogStore {
                 if expected != Some(found) {
                     return Err(StorageError::corrupt(
                         log_entry::NAME,
-                        format!("group {group}: {found} found where {expected:?} belongs"),
+                        format!("group {group}: found index {found}, expected {expected:?}"),
                     ));
                 }
                 expected = found.checked_sub(1);

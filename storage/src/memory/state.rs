@@ -72,9 +72,9 @@ impl Inner {
         let mut install = self
             .installs
             .remove(&slot)
-            .ok_or_else(|| refused("no install of the slot was begun"))?;
+            .ok_or_else(|| refused("no snapshot install in progress"))?;
         if install.complete {
-            return Err(refused("after the last one"));
+            return Err(refused("chunk received after the final chunk"));
         }
         let parsed = chunk::parse(bytes, slot, install.chunk_count)?;
         for row in parsed.rows {
@@ -92,7 +92,7 @@ impl Inner {
     fn end_install(&mut self, slot: SlotId) -> Result<OpenedSlot, StorageError> {
         let install = self.installs.remove(&slot);
         let Some(install) = install.filter(|install| install.complete) else {
-            return Err(StorageError::Chunk("the last one is missing".into()));
+            return Err(StorageError::Chunk("final chunk is missing".into()));
         };
         let opened = install.slot.opened();
         self.unsynced.retain(|persist| persist.slot != slot);

@@ -209,7 +209,7 @@ impl Database {
     pub(super) fn check_last_commit(&mut self) {
         let (last, synced) = (self.last_commit.get(), self.synced.last);
         if last < synced && self.findings.is_empty() {
-            let reason = format!("it ends at commit {last}, but commit {synced} was synced");
+            let reason = format!("last commit is {last}, but commit {synced} was synced");
             self.findings.push(Finding::new(&self.path, reason));
         }
     }

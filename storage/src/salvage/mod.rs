@@ -35,7 +35,7 @@ use crate::{
     keyspace::Table,
 };
 
-type Result<T> = std::result::Result<T, SalvageError>;
+pub(crate) type Result<T> = std::result::Result<T, SalvageError>;
 
 /// Why a verification or repair could not be completed. The original files are unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -68,12 +68,12 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn new(path: &Path, reason: impl Into<String>) -> Self {
+    pub(crate) fn new(path: &Path, reason: impl Into<String>) -> Self {
         Self { path: path.to_owned(), reason: reason.into() }
     }
 
     /// Records corruption reported by a startup check, and propagates other errors.
-    fn catch<T>(
+    pub(crate) fn catch<T>(
         result: std::result::Result<T, OpenError>,
         findings: &mut Vec<Self>,
     ) -> Result<Option<T>> {

@@ -102,30 +102,30 @@ pub(crate) fn parse(bytes: &[u8], slot: SlotId, ordinal: u32) -> Result<Chunk<'_
     let crc = body.u32().ok_or_else(|| refused("too short"))?;
     let mut rows = Cursor::new(body.rest());
     if checksum(head, rows.peek()) != crc {
-        return Err(refused("the checksum is wrong"));
+        return Err(refused("checksum mismatch"));
     }
     let mut head = Cursor::new(head);
     if head.take(4) != Some(MAGIC) || head.version(VERSION).is_none() {
-        return Err(refused("of an unknown format"));
+        return Err(refused("unknown format"));
     }
     let last = match head.u8() {
         Some(0) => false,
         Some(1) => true,
-        _ => return Err(refused("of an unknown format")),
+        _ => return Err(refused("unknown format")),
     };
     if head.slot() != Some(slot) {
-        return Err(refused("of another slot"));
+        return Err(refused("wrong Raft group"));
     }
     if head.u32() != Some(ordinal) {
-        return Err(refused("not the next one"));
+        return Err(refused("out of order"));
     }
     let mut parsed = Vec::new();
     while !rows.peek().is_empty() {
-        let row = parse_row(&mut rows).ok_or_else(|| refused("a row is cut short"))?;
+        let row = parse_row(&mut rows).ok_or_else(|| refused("truncated row"))?;
         let (table, key, value) = row;
         let (row_slot, stored) = keyspace::decode(table, key, value)?;
         if row_slot != slot {
-            return Err(refused("a row is of another slot"));
+            return Err(refused("row belongs to another Raft group"));
         }
         parsed.push(ChunkRow { table, key, value, stored });
     }

@@ -86,11 +86,7 @@ impl Installs {
                 Some(slot) => {
                     let snapshot = File::open(&file).map_err(at(&file))?;
                     let size = snapshot.metadata().map_err(at(&file))?.len();
-                    tracing::warn!(
-                        "{slot}: the install of a snapshot was interrupted and goes on, {} MiB are left; \
-                         this node serves when it is done",
-                        size >> 20
-                    );
+                    tracing::warn!(raft_group = slot.0, remaining_mib = size >> 20, "resuming interrupted snapshot install; startup waits for it");
                     installs.replacing.insert(slot, Replacement::new(slot, snapshot, size));
                 }
                 None => fs::remove_file(&file).map_err(at(&file))?,
@@ -170,7 +166,7 @@ impl Installs {
         let size = self.open.get(&slot).ok_or_else(not_begun)?.size + bytes.len() as u64;
         let has_room = self.look_for_room(2 * bytes.len() as u64);
         if let Err(e) = &has_room {
-            tracing::warn!("{slot} can't be copied to this node: {e}");
+            tracing::warn!(raft_group = slot.0, error = %e, "not enough disk space to receive snapshot");
             self.too_large.insert(slot, (size, Instant::now()));
         }
         let receiving = self.open.get_mut(&slot).ok_or_else(not_begun)?;
@@ -192,7 +188,7 @@ impl Installs {
             return Ok(());
         }
         let [free, needed] = [volume.free, needed].map(|size| size >> 20);
-        let reason = format!("the disk has {free} MiB left, and at least {needed} are needed");
+        let reason = format!("not enough disk space: {free} MiB free, at least {needed} MiB needed");
         Err(StorageError::Chunk(reason.into()))
     }
 
@@ -210,7 +206,7 @@ impl Installs {
         let named = if complete {
             file.rewind().and_then(|()| self.name_whole(slot)).map_err(file_error)
         } else {
-            Err(StorageError::Chunk("the last one is missing".into()))
+            Err(StorageError::Chunk("final chunk is missing".into()))
         };
         if named.is_err() {
             let _ = fs::remove_file(self.file_of(slot));
@@ -246,7 +242,7 @@ impl Installs {
 impl Receiving {
     fn take(&mut self, slot: SlotId, bytes: &[u8]) -> Result<(), StorageError> {
         if self.complete {
-            return Err(StorageError::Chunk("after the last one".into()));
+            return Err(StorageError::Chunk("chunk received after the final chunk".into()));
         }
         self.complete = chunk::parse(bytes, slot, self.chunk_count)?.last;
         self.write(bytes).map_err(file_error)?;
@@ -277,11 +273,11 @@ fn slot_of(file: &Path) -> Option<SlotId> {
 }
 
 fn not_begun() -> StorageError {
-    StorageError::Chunk("no install of the slot was begun".into())
+    StorageError::Chunk("no snapshot install in progress".into())
 }
 
 fn file_error(e: io::Error) -> StorageError {
-    StorageError::Chunk(format!("writing the snapshot: {e}").into())
+    StorageError::Chunk(format!("failed to write snapshot: {e}").into())
 }
 
 #[cfg(test)]
@@ -378,7 +374,7 @@ mod tests {
             assert_eq!(installed(&lane(dir.path()), 4), old);
             interrupted(dir.path(), steps);
             assert_eq!(hash(&lane(dir.path())), expected, "after step {steps}");
-            assert_eq!(hash(&lane(dir.path())), expected, "and once more");
+            assert_eq!(hash(&lane(dir.path())), expected, "after a second restart");
         }
     }
 

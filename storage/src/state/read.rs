@@ -100,7 +100,7 @@ impl Reader {
             }
         };
         self.alarm.heed(rows).unwrap_or_else(|e| {
-            tracing::error!("reading {slot}: {e}");
+            tracing::error!(raft_group = slot.0, error = %e, "state read failed");
             Rows::Failed(e.to_string())
         })
     }

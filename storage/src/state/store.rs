@@ -304,7 +304,7 @@ impl StateStore {
             return Ok(());
         }
         if !view.is_empty(self.tables.get(Table::Message)).map_err(read_error)? {
-            tracing::info!("going through all channels and users once, to make their filter");
+            tracing::info!("building the channel and user Bloom filter");
         }
         let (mut batch, mut changed) = (self.batch(), Changed::default());
         for table in owner::TABLES {
@@ -346,7 +346,7 @@ impl StateStore {
         batch.insert(&new, lookup::COMPLETE, []);
         self.commit_raw(batch, 0, &hints).map_err(read_error)?;
         if count > 0 {
-            tracing::info!("{count} messages can be found by id and client number now");
+            tracing::info!(messages = count, "built the message index");
         }
         Ok(())
     }

@@ -96,7 +96,7 @@ fn what_was_flushed_and_purged_is_gone_without_a_restart() {
     }
     client.settle();
     // 40 of 400 MB are retained, and each journal is 64 MB.
-    eventually("the disk stays full", || disk_size(dir.path()) < 300 << 20);
+    eventually("disk space was not freed", || disk_size(dir.path()) < 300 << 20);
 }
 
 #[test]

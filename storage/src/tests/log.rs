@@ -307,7 +307,7 @@ fn a_held_twin_loses_what_was_not_fsynced() {
     log.fsync();
     assert_eq!(client.settle().len(), 1);
     append(&log, &client, 1, 2..4, 10);
-    assert_eq!(client.receiver.len(), 0, "answered before the fsync");
+    assert_eq!(client.receiver.len(), 0, "acknowledged before the fsync");
     log.load(1, usize::MAX, client.done());
     client.under_way.set(1);
     assert_eq!(log_state(client.last().unwrap()).last, Some(3));

@@ -60,7 +60,7 @@ impl Client {
             match self.receiver.recv().unwrap() {
                 Completion::Response { token, result } => {
                     self.under_way.set(self.under_way.get() - 1);
-                    assert!(responses.insert(token, result).is_none(), "answered twice");
+                    assert!(responses.insert(token, result).is_none(), "duplicate response");
                 }
                 Completion::Persisted { size } => self.persisted.set(self.persisted.get() + size),
             }

@@ -73,7 +73,7 @@ fn pages(
             Some(next) => after = Some(next),
             None => return all,
         }
-        assert!(all.len() < 10_000, "a search without an end");
+        assert!(all.len() < 10_000, "scan does not terminate");
     }
 }
 

@@ -165,7 +165,7 @@ fn summaries_tell_what_a_conversation_shows() {
         };
         state.read(SLOT, read, client.done());
         let Rows::Summaries(summaries) = rows(client) else {
-            panic!("no digests");
+            panic!("expected summaries");
         };
         let seen: Vec<_> = summaries
             .iter()

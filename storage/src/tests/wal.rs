@@ -118,7 +118,7 @@ fn a_record_that_was_under_way_is_missing_and_an_earlier_one_is_damage() {
     }
     fs::write(&file, &bytes).unwrap();
     let refused = open_for(left.path(), Duration::ZERO).map(|_| ()).unwrap_err().to_string();
-    assert!(refused.contains("records 5 to 6 are not whole"), "{refused}");
+    assert!(refused.contains("records 5 to 6 are invalid"), "{refused}");
 }
 
 /// A large checkpoint takes several commits, and a crash can interrupt it.
@@ -161,11 +161,11 @@ fn a_file_that_is_gone_is_damage() {
     fs::remove_file(file_of(left.path())).unwrap();
     for _ in 0..2 {
         let refused = open_for(left.path(), Duration::ZERO).map(|_| ()).unwrap_err().to_string();
-        assert!(refused.contains("it is missing"), "{refused}");
+        assert!(refused.contains("file is missing"), "{refused}");
         fs::write(file_of(left.path()), [0; 1 << 20]).unwrap();
     }
     fs::remove_file(left.path().join("log.synced")).unwrap();
-    assert!(refusal(left.path()).contains("it is missing"));
+    assert!(refusal(left.path()).contains("file is missing"));
 }
 
 fn refusal(dir: &Path) -> String {

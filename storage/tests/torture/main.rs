@@ -74,15 +74,15 @@ fn nothing_acknowledged_is_lost_whenever_the_process_dies() {
         life = life.or_else(|| Some(LIFE.max(3 * begun.elapsed())));
         if let Err(words) = ended {
             let kept = dir.keep();
-            panic!("life {lives}, {SEED}={seed}, data in {}: {words}", kept.display());
+            panic!("run {lives}, {SEED}={seed}, data in {}: {words}", kept.display());
         }
     }
     let entries: u64 =
         told.iter().filter(|(key, _)| key.starts_with("entry")).map(|(_, n)| n).sum();
-    println!("{lives} lives, {entries} entries, none lost");
-    assert!(is_copied(&told), "no snapshot was ever taken over");
+    println!("{lives} runs, {entries} entries, none lost");
+    assert!(is_copied(&told), "no snapshot was installed");
     for what in ["disk", "memory", "read"] {
-        println!("{what}: {} MB at most at a start", told[&format!("{what} 0")] >> 20);
+        println!("{what}: at most {} MB at startup", told[&format!("{what} 0")] >> 20);
     }
 }
 

@@ -145,12 +145,12 @@ fn check_rows(slot: u16, rows: &SlotRows) -> u64 {
     let expected: BTreeMap<String, Bytes> =
         expected.map(|(key, index)| (key.to_string(), entry(slot, index))).collect();
     let found: BTreeMap<String, Bytes> = rows.cluster.iter().cloned().collect();
-    assert!(found == expected, "slot {slot} at {last}: rows are missing, or too old or new");
-    assert_eq!(rows.received.first().map_or(0, |(_, index)| *index), last, "slot {slot}");
+    assert!(found == expected, "Raft group {slot} at {last}: rows do not match the applied position");
+    assert_eq!(rows.received.first().map_or(0, |(_, index)| *index), last, "Raft group {slot}");
     let outbox: Vec<u64> = rows.outbox.iter().map(|(_, index, _)| *index).collect();
     let expected: Vec<u64> =
         Some(last).filter(|last| *last > 0 && has_outbox(*last)).into_iter().collect();
-    assert_eq!(outbox, expected, "slot {slot} at {last}");
+    assert_eq!(outbox, expected, "Raft group {slot} at {last}");
     last
 }
 
@@ -267,14 +267,14 @@ impl Work<'_> {
             other => panic!("{other:?}"),
         };
         let applied = check_rows(group, &rows);
-        assert!(applied >= told("synced"), "{applied} applied, {} told durable", told("synced"));
+        assert!(applied >= told("synced"), "{applied} applied, {} reported durable", told("synced"));
         let purged = log.purged.as_ref().map_or(0, |(index, _)| *index);
         let last = log.last.unwrap_or(purged);
         assert!(
             purged <= applied && applied <= last,
             "{purged} purged, {applied} applied, {last} last"
         );
-        assert!(last >= told("entry"), "group {group} ends at {last}, {} was told", told("entry"));
+        assert!(last >= told("entry"), "group {group} ends at {last}, {} was acknowledged", told("entry"));
         let expected = (purged + 1..=last).map(|index| (index, entry(group, index)));
         assert!(
             log.tail.iter().cloned().eq(expected),

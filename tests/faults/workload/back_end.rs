@@ -192,7 +192,7 @@ impl<'a> BackEnd<'a> {
             self.world.silent("/conversation/sync", door.node, start);
         }
         let (answer, end) = (answer?, self.world.now());
-        let strange = || io::Error::other(format!("strange conversations {answer}"));
+        let strange = || io::Error::other(format!("malformed conversations: {answer}"));
         let mut missing = self.channels_of(uid);
         for one in answer.as_array().ok_or_else(strange)? {
             let number = |name: &str| one[name].as_u64().and_then(|n| u32::try_from(n).ok());

@@ -172,7 +172,7 @@ impl World {
         let mut history = self.history.lock().unwrap();
         let fault = &mut history.faults[place];
         fault.end = now;
-        println!("{:6.1} s: {:?} of {:?} is over", now as f64 / 1e9, fault.kind, fault.nodes);
+        println!("{:6.1} s: {:?} of {:?} healed", now as f64 / 1e9, fault.kind, fault.nodes);
     }
 
     /// How many messages were acknowledged by now.

@@ -176,7 +176,7 @@ impl<'a> Writer<'a> {
         let found = flying.iter().position(|one| one.client_seq == ack.client_seq);
         let one = found.and_then(|place| flying.remove(place));
         let Some(mut one) = one else {
-            panic!("{}: SENDACK of nothing: {ack:?}", self.plan.uid);
+            panic!("{}: unexpected SENDACK: {ack:?}", self.plan.uid);
         };
         one.attempt.outcome = match ack.reason {
             SUCCESS => Outcome::Acked { at: self.world.time(at), id: ack.id, seq: Some(ack.seq) },

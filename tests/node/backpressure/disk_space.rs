@@ -163,7 +163,7 @@ fn one_full_disk_of_three_stops_no_writes() {
     volumes[0].fill(6 * MIB);
     await_metric(&nodes.node(0), "jindou_disk_replication_paused", 1);
     // It may keep the metadata group.
-    eventually("the hand-over", || {
+    eventually("the leadership transfer", || {
         (metric(&nodes.node(0), "jindou_groups_leading") <= 1).then_some(())
     });
 

@@ -49,17 +49,17 @@ fn follow_the_model(test: &str, node_count: usize, case_count: u64) {
         );
         if let Err(e) = played {
             let replay = format!("JINDOU_SEED={seed} JINDOU_CASES=1 cargo test --test node");
-            panic!("{e}\nreplay: {replay} conversations::{test} -- --exact");
+            panic!("{e}\nreplay: {replay} api::conversations::{test} -- --exact");
         }
     }
 }
 
 #[test]
 fn a_node_follows_the_model_over_kills() {
-    follow_the_model("a_node_follows_the_model_over_kills", 1, 8);
+    follow_the_model("single_node_matches_model", 1, 8);
 }
 
 #[test]
 fn three_nodes_follow_the_model_over_kills() {
-    follow_the_model("three_nodes_follow_the_model_over_kills", 3, 2);
+    follow_the_model("cluster_matches_model", 3, 2);
 }

@@ -275,7 +275,7 @@ impl Play {
             assert_eq!(ack.client_seq, client_seq);
             play.users[from].client = Some(client);
             match ack.reason {
-                TRY_AGAIN => Err("asked to try again".to_owned()),
+                TRY_AGAIN => Err("retryable SENDACK".to_owned()),
                 _ => Ok(ack),
             }
         });

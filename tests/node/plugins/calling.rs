@@ -45,7 +45,7 @@ fn a_plugin_answers_for_a_user_who_is_bound_to_it() {
     let mut answer_to = |words: &str| {
         number += 1;
         ann.deliver(&Channel::person("robot"), &number.to_string(), words.as_bytes());
-        let answer = ann.find("an answer", |event| match event {
+        let answer = ann.find("a reply", |event| match event {
             Event::Recv(it) => Some((it.from.clone(), it.payload.clone())),
             _ => None,
         });
@@ -117,7 +117,7 @@ fn a_plugin_asks_the_server() {
     };
     let sent: SendResp = answer(&node, "/message/send", &hi("ann"));
     let last = node.api().history("bob", &group).pop().unwrap();
-    assert_eq!((last.id, &*last.payload), (sent.message_id, &b"hi"[..]), "it is stored by then");
+    assert_eq!((last.id, &*last.payload), (sent.message_id, &b"hi"[..]), "the message must already be stored");
     node.api().post("/channel/info", &json!({"channel_id": "g", "channel_type": 2, "ban": 1}));
     let refused = ask(&node, "/message/send", &hi("ann"));
     assert_eq!((refused.status, &*refused.text()), (400, "Failed banned"));
@@ -152,7 +152,7 @@ fn a_plugin_writes_a_message_word_by_word() {
     }
     let closed = StreamClose { stream_no: stream_no.clone() };
     assert_eq!(ask(&node, "/stream/close", &closed).status, 200);
-    assert_eq!(ask(&node, "/stream/close", &closed).status, 400, "it is closed");
+    assert_eq!(ask(&node, "/stream/close", &closed).status, 400, "already closed");
     let sync = json!({"login_uid": ann, "channel_id": robot, "channel_type": 1, "limit": 10});
     let page = node.api().post("/channel/messagesync", &sync);
     let of = |stream_no: &str| {
@@ -163,10 +163,10 @@ fn a_plugin_writes_a_message_word_by_word() {
     let data = message["stream_data"].as_str().unwrap();
     assert_eq!(base64::prelude::BASE64_STANDARD.decode(data).unwrap(), b"it grows");
     assert_eq!(message["end"], 1, "{message}");
-    assert_ne!(of(&left)["end"], 1, "nobody has ended it");
+    assert_ne!(of(&left)["end"], 1, "the other stream must still be open");
     // The node must close streams that a dead plugin left open.
     kill_plugin(&node);
-    eventually("the end of a stream that was left", || {
+    eventually("the abandoned stream to close", || {
         let page = node.api().post("/channel/messagesync", &sync);
         let mut messages = page["messages"].as_array()?.iter();
         messages.any(|it| it["client_msg_no"] == *left && it["end"] == 1).then_some(())
@@ -202,7 +202,7 @@ fn plugins_on_three_nodes_hear_of_all_and_ask_each_other() {
         }
     };
     let wait_for_all = |round: u64| {
-        eventually("all of them", || {
+        eventually("all messages", || {
             let heard: BTreeSet<String> = nodes.iter().flat_map(|node| heard(&node)).collect();
             let line = |n| format!("g-{n} {round} ann hi");
             (0..24).all(|n| heard.contains(&line(n))).then_some(())
@@ -213,7 +213,7 @@ fn plugins_on_three_nodes_hear_of_all_and_ask_each_other() {
     };
     let asked = BelongNodeReq { channels: channels(0..24) };
     let mut round = 0;
-    let belonging = eventually("plugins to hear of what their nodes lead", || {
+    let belonging = eventually("each leader's plugin to receive its messages", || {
         round += 1;
         send(round);
         wait_for_all(round);

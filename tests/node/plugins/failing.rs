@@ -71,7 +71,7 @@ fn a_plugin_judges_what_the_back_end_has_not_judged() {
 
 #[test]
 fn garbage_on_the_socket_harms_nobody() {
-    let mut dice = Dice::new("plugins::garbage_on_the_socket_harms_nobody");
+    let mut dice = Dice::new("integrations::plugins::failures::garbage_on_socket_is_harmless");
     let node = start_with_plugin(ALL);
     let socket = node.data().join("p.sock");
     let hello = Frame::Connect { id: 1, no: "x".to_owned() }.encode();
@@ -125,7 +125,7 @@ fn a_plugin_hears_of_every_stored_message_whoever_dies_meanwhile() {
     node.kill();
     node.restart();
     send(&node, "last");
-    eventually("all of them", || (heard(&node).len() >= sent.len()).then_some(()));
+    eventually("all messages", || (heard(&node).len() >= sent.len()).then_some(()));
     assert_eq!(heard(&node), sent);
     eventually("an empty mailbox", || {
         (metric(&node, "jindou_plugin_waiting_bytes") == 0).then_some(())
@@ -146,7 +146,7 @@ fn a_plugin_that_takes_long_or_asks_too_much_harms_nobody() {
         assert_eq!(ack.reason, SUCCESS);
         assert_eq!(bob.receive().payload, words.as_bytes());
     };
-    eventually("the plugin to hear", || {
+    eventually("the plugin to receive a message", || {
         chat("hello");
         (!heard(&node).is_empty()).then_some(())
     });
@@ -161,7 +161,7 @@ fn a_plugin_that_takes_long_or_asks_too_much_harms_nobody() {
     let refused = metric(&node, "jindou_plugin_calls_refused_total");
     assert_eq!(said["refused"], refused, "{said}");
     let wanted = if refused > 0 { niceness.max(10) } else { niceness };
-    assert_eq!(niceness_of_plugin(&node), wanted, "who asks too much stands back");
+    assert_eq!(niceness_of_plugin(&node), wanted, "a flooding plugin must get a lower priority");
     // The plugin takes ten seconds to respond.
     chat("slow");
     for n in 0..200 {
@@ -170,7 +170,7 @@ fn a_plugin_that_takes_long_or_asks_too_much_harms_nobody() {
     assert!(metric(&node, "jindou_plugin_waiting_bytes") > 0);
     eventually("the last one", || heard(&node).last()?.ends_with(" 199").then_some(()));
     let heard = fs::read_to_string(sandbox(&node).join("heard")).unwrap();
-    assert_eq!(heard.matches(" slow\n").count(), 1, "it was told again");
+    assert_eq!(heard.matches(" slow\n").count(), 1, "the slow message was redelivered");
 }
 
 /// A release build gives meaningful latencies (`JINDOU_SECONDS`).
@@ -200,7 +200,7 @@ fn people_chat_on_beside_a_plugin_that_fails() {
     };
     let acts: [(&str, &(dyn Fn() + Sync)); 3] = [
         ("is killed", &killed),
-        ("asks too much", &|| ask("flood")),
+        ("floods the server", &|| ask("flood")),
         ("takes ten seconds", &|| ask("slow")),
     ];
     for (what, act) in acts {
@@ -217,6 +217,6 @@ fn people_chat_on_beside_a_plugin_that_fails() {
         });
         told.push((what, felt));
     }
-    println!("median and 99th percentile beside a plugin that {told:?}");
+    println!("p50 and p99 with a plugin that {told:?}");
     assert!(wait_for(&node, "the plugin", is_there)["restarts"].as_u64().unwrap() > 0);
 }

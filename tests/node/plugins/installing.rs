@@ -75,7 +75,7 @@ fn a_file_that_follows_another_begins_anew_and_hears_of_all_messages() {
         let entries = logs["entries"].as_array().cloned().unwrap_or_default();
         entries.iter().any(|entry| entry["message"] == program::STAYS)
     };
-    eventually("the other file to be turned away", || says_it_stays("next.wkp").then_some(()));
+    eventually("the duplicate plugin to be rejected", || says_it_stays("next.wkp").then_some(()));
     fs::remove_file(first).unwrap();
     // A slow machine may miss the interval between the two plugins.
     wait_for(&node, "the first to be gone", |plugin| {

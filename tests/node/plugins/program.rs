@@ -27,7 +27,7 @@ const RECEIVE: u32 = 3;
 const FLOOD: u64 = 4_000;
 
 /// Logged when the plugin keeps retrying after its registration is rejected.
-pub(super) const STAYS: &str = "it stays";
+pub(super) const STAYS: &str = "retrying registration";
 
 struct Plugin {
     socket: UnixStream,

@@ -187,18 +187,18 @@ fn a_request_names_no_more_uids_than_allowed() {
     ] {
         assert_eq!(fixture.post(route, &group(list, 2)), fine(), "{route}");
         let asked = fixture.asked().len();
-        let text = format!("more than 2 of {what} in one request");
+        let text = format!("too many {what} entries in one request (limit 2)");
         assert_eq!(fixture.post(route, &group(list, 3)), err(&text), "{route}");
-        assert_eq!(fixture.asked().len(), asked, "nobody is asked");
+        assert_eq!(fixture.asked().len(), asked, "no shard request is made");
     }
     let send = r#"{"from_uid":"a","payload":"aGk=","subscribers":["u1","u2","u3"]}"#;
-    let text = "more than 2 of subscribers in one request";
+    let text = "too many subscribers entries in one request (limit 2)";
     assert_eq!(fixture.post("/message/sendbatch", send), err(text));
     let command = r#"{"header":{"sync_once":1},"payload":"aGk=","subscribers":["1","2","3"]}"#;
-    let text = "more than 2 of subscriber in one request";
+    let text = "too many subscriber entries in one request (limit 2)";
     assert_eq!(fixture.post("/message/send", command), err(text));
     assert_eq!(
         fixture.post("/user/onlinestatus", r#"["1","2","3"]"#),
-        err("more than 2 of uid in one request")
+        err("too many uid entries in one request (limit 2)")
     );
 }

@@ -200,7 +200,7 @@ fn model(log_last: u64, start: u64, end: u64, limit: usize, is_up: bool) -> Vec<
 
 proptest! {
     #[test]
-    fn windows_are_those_of_the_table(
+    fn windows_match_model(
         log_last in 0_u64..12, start in 0_u64..15, end in 0_u64..15, limit in 0_usize..15, is_up: bool,
     ) {
         let found = Window::new(start, end, limit, is_up).map_or_else(Vec::new, |window| {

@@ -151,7 +151,7 @@ fn other_words_under_the_number_of_a_stream_are_refused() {
         );
         fixture.post("/message/send", &body)
     };
-    assert_eq!(send("bTM=").0, 200, "the same once more");
+    assert_eq!(send("bTM=").0, 200, "an identical retry");
     assert_eq!(send("eA=="), err(NUMBER_TAKEN));
 }
 
@@ -184,7 +184,7 @@ fn lists_of_uids_get_commands() {
     assert_eq!(target, Target::Id("17922244540036557902____cmd".into()));
     assert!(asked.contains("kind: 8 }, shown: None, from: \"____system\""), "{asked}");
     assert!(asked.contains(r#"recipients: Some(["u1", "u2"])"#), "{asked}");
-    assert!(!asked.contains("mine"), "the number is made up: {asked}");
+    assert!(!asked.contains("mine"), "client_msg_no is generated: {asked}");
 
     let online = r#"{"header":{"sync_once":1,"no_persist":1},"from_uid":"c","subscribers":["b","","b","a"],"payload":"YQ=="}"#;
     assert_eq!(fixture.post("/message/send", online), fine());

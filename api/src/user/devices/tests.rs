@@ -101,7 +101,7 @@ fn presence_is_an_item_per_connection_in_the_order_of_the_question() {
     assert_eq!(post(r#"["b","c","","a"]"#), list(&[item("b", 2), item("a", 0), item("a", 1)]));
     let slots: std::collections::BTreeSet<_> =
         ["a", "b", "c"].iter().map(|uid| fixture.node.slot_of(uid)).collect();
-    assert_eq!(fixture.asked().len(), slots.len(), "one question per slot");
+    assert_eq!(fixture.asked().len(), slots.len(), "one request per Raft group");
     assert_eq!(post(r#"["b","b"]"#), list(&[item("b", 2), item("b", 2)]));
     assert_eq!(post(r#"["nobody"]"#), list(&[]));
 
@@ -133,5 +133,5 @@ fn others_have_their_turns_while_a_long_question_is_answered() {
     let wanted: Vec<String> = uids.iter().filter(|uid| uid.ends_with("99")).map(item).collect();
     assert_eq!((status, text), (200, format!("[{}]", wanted.join(","))));
     let pauses = fixture.node.pauses.get();
-    assert_eq!(pauses, 8, "for each 4,096 users, when they are read and when they are asked for");
+    assert_eq!(pauses, 8, "once per 4,096 users, in both parsing and grouping");
 }

@@ -116,7 +116,7 @@ impl Host for Lone {
         _: Bytes,
     ) -> LocalBoxFuture<'static, Result<(NodeId, Bytes), String>> {
         self.told.set(self.positions.own());
-        ready(Err("it hangs up after the hello".to_owned())).boxed_local()
+        ready(Err("connection closed after the handshake".to_owned())).boxed_local()
     }
 
     fn ask_shard(&self, _: ShardId, _: ControlRequest) -> LocalBoxFuture<'static, ControlResponse> {
@@ -148,6 +148,6 @@ fn a_node_that_was_alone_says_no_more_of_its_disk_than_it_will_know_later() {
         }
         let control = Control::new(Rc::new(host), Arc::new(Common::new(settings(1))));
         control.look_at_record().await.unwrap();
-        assert_eq!(told.get(), 1, "nothing but notes was written");
+        assert_eq!(told.get(), 1, "only node records were written");
     });
 }

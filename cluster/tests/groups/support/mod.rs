@@ -261,7 +261,7 @@ impl TestNode {
                         let before = seen.leaders.insert(slot, (leader, term));
                         assert!(before.is_none_or(|(_, before)| before <= term), "{slot}");
                     }
-                    other => panic!("not for a shard of tests: {other:?}"),
+                    other => panic!("unexpected event: {other:?}"),
                 }
             }
         }
@@ -309,7 +309,7 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
         }
         Runtime::sleep(Duration::from_millis(1)).await;
     }
-    panic!("not within ten seconds: {what}");
+    panic!("timed out after ten seconds: {what}");
 }
 
 /// Runs a test in a fresh runtime. On return, its tasks and timers are dropped abruptly, as in a

@@ -84,7 +84,7 @@ mod tests {
         channel.change_list(List::Deny, ListChange::Add, &["x".into()], 1, &mut rows);
         assert_eq!(check_member(&channel, "x"), Code::InBlacklist);
         channel.change_list(List::Allow, ListChange::Remove, &["b".into()], 1, &mut rows);
-        assert_eq!(check_member(&channel, "a"), Code::Success, "an emptied allow list is no list");
+        assert_eq!(check_member(&channel, "a"), Code::Success, "an empty allow list is ignored");
         assert_eq!(rows.len(), 3);
     }
 }

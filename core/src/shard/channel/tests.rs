@@ -86,7 +86,7 @@ fn a_send_waits_behind_one_that_another_slot_has_to_judge() {
     world.send(1, (1, 1), false);
     let [asked] = world.asked().try_into().unwrap();
     world.send(1, (2, 1), true);
-    assert!(world.answered().is_empty(), "the second would pass at once");
+    assert!(world.answered().is_empty(), "the second send must wait for the first");
     world.answer(asked, Code::InBlacklist);
     assert_eq!(world.answered(), [(1, Some(Code::InBlacklist)), (2, Some(Code::Success))]);
 }
@@ -104,7 +104,7 @@ fn sends_of_one_step_share_a_question_and_a_later_one_has_its_own() {
     world.answer(second, Code::InBlacklist);
     assert_eq!(world.answered(), [(3, Some(Code::InBlacklist))]);
     world.send(1, (4, 3), false);
-    assert_eq!(world.asked().len(), 1, "nobody waits for what is answered");
+    assert_eq!(world.asked().len(), 1, "a completed lookup is not reused");
 }
 
 #[test]

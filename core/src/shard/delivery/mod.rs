@@ -171,7 +171,7 @@ impl Delivery {
         (message, recipients): (SharedMessage, Option<Plan>),
         (except, completion): (Except, Completion),
     ) {
-        let slots = ctx.settings.slot_count;
+        let group_count = ctx.settings.slot_count;
         let plan = match recipients {
             Some(plan) => plan,
             None => match message.channel.command_base() {
@@ -179,7 +179,7 @@ impl Delivery {
                 None => match store.loaded_channel(&message.channel) {
                     Some(channel) => channel.plan(&ctx.settings),
                     None if is_pair(message.channel.kind) => {
-                        Part::plan(pair_of(&message.channel.id), slots)
+                        Part::plan(pair_of(&message.channel.id), group_count)
                     }
                     // The message was applied as a follower, and its channel has since been
                     // evicted.
@@ -201,13 +201,13 @@ impl Delivery {
     /// command message's base channel.
     pub(crate) fn fan_out(&mut self, ctx: &mut Context, store: &mut Store, fan_out: FanOut) {
         let FanOut { message, base, except, completion } = fan_out;
-        let slots = ctx.settings.slot_count;
-        let slot = base.slot(slots);
+        let group_count = ctx.settings.slot_count;
+        let slot = base.slot(group_count);
         if !ctx.is_home(slot) {
             return self.not_here(ctx, slot, message, To::Base(base), except, completion);
         }
         let plan = if is_pair(base.kind) {
-            Part::plan(pair_of(&base.id), slots)
+            Part::plan(pair_of(&base.id), group_count)
         } else {
             let again = || {
                 let (message, base) = (message.clone(), base.clone());
@@ -419,10 +419,10 @@ fn hint_at_nobody(ctx: &mut Context, message: &SharedMessage) {
     }
     ctx.hint(channel, || {
         let why = match channel.kind {
-            0 => "the call had no channel_type",
-            _ => "it has no members; /channel or /channel/subscriber_add make them",
+            0 => "the request had no channel_type",
+            _ => "the channel has no members; add them with /channel or /channel/subscriber_add",
         };
         let id: String = channel.id.chars().take(64).collect();
-        format!("a message to channel {id:?} of type {} reaches nobody: {why}", channel.kind)
+        format!("message has no recipients channel={id:?} channel_type={} reason={why:?}", channel.kind)
     });
 }

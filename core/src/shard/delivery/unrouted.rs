@@ -353,8 +353,8 @@ mod tests {
             }
             line.queue.len()
         };
-        assert_eq!(waiting(&list), 7, "of 1 MiB each");
+        assert_eq!(waiting(&list), 7, "each list takes 1 MiB");
         let members = list();
-        assert_eq!(waiting(&|| members.clone()), 100, "they share it");
+        assert_eq!(waiting(&|| members.clone()), 100, "a shared list counts once");
     }
 }

@@ -24,11 +24,11 @@ fn why_unproven(is_registered: bool, user: &User, login: &Login) -> String {
     let flag = login.device_flag;
     let other = user.flag_of(&login.token).filter(|_| !login.token.is_empty());
     match (other, is_registered) {
-        _ if login.token.is_empty() => "tokenAuthOn is set and no token was shown".to_owned(),
+        _ if login.token.is_empty() => "tokenAuthOn is set but the client sent no token".to_owned(),
         (Some(other), _) => {
-            format!("the token is registered for device flag {other}, the client says {flag}")
+            format!("token is registered for device flag {other}, but the client sent {flag}")
         }
-        (None, true) => format!("not the token that is registered for device flag {flag}"),
+        (None, true) => format!("token does not match the one registered for device flag {flag}"),
         (None, false) => format!("no token is registered for device flag {flag}"),
     }
 }
@@ -49,7 +49,7 @@ fn prove(
     if login.uid == ctx.settings.manager_uid {
         let wanted = &ctx.settings.manager_token;
         let is_proven = !wanted.is_empty() && shows(login, wanted);
-        let why = "the super user's token is managerToken, and that was not shown";
+        let why = "superuser token does not match managerToken";
         return Some(if is_proven { Ok(0) } else { Err(why.to_owned()) });
     }
     if let Some(level) = jwt_level {
@@ -107,7 +107,7 @@ impl Presence {
         let sessions = self.users_of(slot).map_or(&[][..], |users| users.sessions_of(&login.uid));
         let stays = |old: &&UserSession| old.session != new.session && new.ends(old).is_none();
         if sessions.iter().filter(stays).count() >= ctx.settings.sessions_per_user_max {
-            let why = "the user has as many sessions as limits allow";
+            let why = "per-user session limit reached";
             return refuse(ctx, why, Code::RateLimit);
         }
         if level == Device::MASTER {

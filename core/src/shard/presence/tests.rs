@@ -58,7 +58,7 @@ fn log_in(
             return Err(code);
         }
     }
-    unreachable!("a log-in has an answer")
+    unreachable!("every login gets a response")
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn a_user_has_as_many_sessions_as_allowed() {
         (Presence::default(), shard_of_user(settings, ChannelInfo::default()));
     assert_eq!(log_in(&mut presence, &mut shard, 1), Ok(0));
     assert_eq!(log_in(&mut presence, &mut shard, 2), Ok(0));
-    assert_eq!(log_in(&mut presence, &mut shard, 2), Ok(0), "it asks once more");
+    assert_eq!(log_in(&mut presence, &mut shard, 2), Ok(0), "retransmitted login");
     assert_eq!(log_in(&mut presence, &mut shard, 3), Err(Code::RateLimit));
     let first = shard.0.session(conn(1));
     presence.on_left(&mut shard.0, first, &"u".into());
@@ -139,7 +139,7 @@ fn a_new_leader_serves_when_all_have_told_or_had_the_time() {
         ctx.routing.set_up(OTHER.node, (1, 1), 0);
         presence.begin(&mut ctx, slot);
         presence.on_announce(&mut ctx, (me, slot, 1), (true, true, Vec::new()));
-        assert!(presence.sessions_of(&ctx, "u").is_none(), "the other node has sessions, too");
+        assert!(presence.sessions_of(&ctx, "u").is_none(), "the other node has not announced yet");
         if is_silent {
             ctx.now.mono_ms += WAIT_MS;
             presence.open_due(&mut ctx);
@@ -149,7 +149,7 @@ fn a_new_leader_serves_when_all_have_told_or_had_the_time() {
         let count = presence.sessions_of(&ctx, "u").map(<[UserSession]>::len);
         assert_eq!(count, Some(usize::from(!is_silent)));
         let misses = |task: &Task| matches!(task, Task::Miss { at, .. } if *at == OTHER);
-        assert_eq!(ctx.local.iter().any(misses), is_silent, "pushes go by at its sessions");
+        assert_eq!(ctx.local.iter().any(misses), is_silent, "unannounced sessions miss pushes");
     }
 }
 
@@ -164,6 +164,6 @@ fn pushes_wait_while_sessions_are_announced_in_pieces() {
         presence.sessions_of(&ctx, "u").map(<[UserSession]>::len)
     };
     assert_eq!(announce(true, true, vec![master(1, 0)]), Some(1));
-    assert_eq!(announce(true, false, Vec::new()), None, "those of \"u\" are still to come");
+    assert_eq!(announce(true, false, Vec::new()), None, "the announcement is incomplete");
     assert_eq!(announce(false, true, vec![master(1, 0)]), Some(1));
 }

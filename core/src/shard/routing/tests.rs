@@ -81,7 +81,7 @@ fn what_waits_for_another_node_is_bounded_with_its_names() {
         ctx.keep_send(message, Some(vec![long.clone()]), false, origin);
     }
     let count = ctx.routing.send_count();
-    assert!((5_600..6_150).contains(&count), "{count} of 8 KiB are 48 MiB");
+    assert!((5_600..6_150).contains(&count), "{count} sends of 8 KiB should fill 48 MiB");
     assert_eq!(ctx.vars.shed, 40_000 - u64::try_from(count).unwrap());
 
     let (mut ctx, slot) = follower();
@@ -106,7 +106,7 @@ fn whoever_asks_hears_whether_anybody_leads() {
         if is_refused {
             assert!(
                 matches!(ctx.take_response(id, ShardResponse::NotLeader), Ok(None)),
-                "asked again"
+                "the request is retried"
             );
         }
         assert!(ctx.take_overdue_request().is_none());

@@ -64,7 +64,7 @@ impl Sessions {
             || connect.device_id.len() > size_max;
         if unusable {
             let why =
-                "the uid is empty, too long, or holds @, # or &; or the device id is too long";
+                "uid is empty, too long or contains @, # or &; or device ID is too long";
             ctx.log_refusal(Refused::Connect, uid, why);
             // WuKongIM v2 sends no response to binary clients.
             if let Some(id) = &rpc_id {
@@ -84,7 +84,7 @@ impl Sessions {
             jwt: Jwt::None,
         };
         if uid == SYSTEM_UID || connect.device_id == SYSTEM_DEVICE {
-            ctx.log_refusal(Refused::Connect, uid, "the server's own uid or device");
+            ctx.log_refusal(Refused::Connect, uid, "uid or device ID is reserved for the server");
             link.refuse_connect(ctx, &pending, Code::AuthFail);
             return Flow::Close(CloseCode::Policy);
         }
@@ -265,7 +265,7 @@ impl Link {
     pub(super) fn refuse_late_login(&mut self, ctx: &mut Context) {
         let session = std::mem::replace(&mut self.session, Session::Greeting);
         if let Session::Authenticating(pending) = &session {
-            self.refuse_for_now(ctx, pending, "the user's slot has not answered in time");
+            self.refuse_for_now(ctx, pending, "login timed out waiting for the user's Raft group");
         }
         self.session = session;
     }
@@ -289,7 +289,7 @@ impl Link {
             }
             // The presence owner, possibly on another node, logs the uid. Log the address here to
             // identify token guessing.
-            let why = "it shows no token that lets it in";
+            let why = "authentication failed";
             ctx.log_refusal(Refused::Connection, &self.peer.ip().to_string(), why);
         }
         match &pending.rpc_id {

@@ -60,7 +60,7 @@ impl Sessions {
             return;
         };
         if matches!(entry.link.session, Session::Greeting) {
-            let why = format!("{STRANGER_SIZE_MAX} bytes came without a CONNECT");
+            let why = format!("no CONNECT within the first {STRANGER_SIZE_MAX} bytes");
             refuse_stranger(ctx, &entry.link, &why);
             self.end(ctx, entry, CloseCode::TooBig);
         } else {
@@ -106,7 +106,7 @@ impl Sessions {
                     if link.session.live().is_some() {
                         Flow::Next
                     } else {
-                        refuse_stranger(ctx, link, "JSON that is no request of JSON-RPC");
+                        refuse_stranger(ctx, link, "invalid JSON-RPC request");
                         Flow::Close(CloseCode::Protocol)
                     }
                 }
@@ -154,8 +154,8 @@ impl Sessions {
             }
             (Session::Greeting, _) => {
                 let why = match ctx.settings.json_off {
-                    true => "the first frame is no CONNECT; JSON-RPC is off by disableJSONRPC",
-                    false => "the first frame is no CONNECT",
+                    true => "first frame is not CONNECT; JSON-RPC is disabled by disableJSONRPC",
+                    false => "first frame is not CONNECT",
                 };
                 refuse_stranger(ctx, link, why);
                 Flow::Close(CloseCode::Policy)

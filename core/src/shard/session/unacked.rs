@@ -184,7 +184,7 @@ mod tests {
         };
         assert_eq!(shrink(8, 1_000), [1, 2]);
         assert_eq!(shrink(8, 35), [3, 4, 5, 6, 7]);
-        assert_eq!(shrink(8, 0), [8, 9], "one stays however large");
+        assert_eq!(shrink(8, 0), [8, 9], "one push remains regardless of size");
         assert!(
             waiting.acknowledge(10, total).is_some() && waiting.acknowledge(10, total).is_none()
         );
@@ -215,7 +215,7 @@ mod tests {
         assert_eq!(due.iter().map(|unacked| unacked.message.id).collect::<Vec<i64>>(), [5, 6]);
         due.into_iter().for_each(|unacked| waiting.push(unacked, total));
         let (dropped, count) = waiting.shrink((5, 1_000), total);
-        assert_eq!((ids(&dropped), count), (vec![1], 0), "it was counted when it was given up");
+        assert_eq!((ids(&dropped), count), (vec![1], 0), "already counted when its retries ran out");
         assert!(waiting.acknowledge(3, total).is_some() && waiting.acknowledge(3, total).is_none());
         let (dropped, count) = waiting.shrink((1, 1_000), total);
         assert_eq!((ids(&dropped), count), (vec![2, 4, 5], 1));

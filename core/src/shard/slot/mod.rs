@@ -352,12 +352,12 @@ impl Slots {
         let busy = self.all().filter(|(slot, state)| !state.is_idle(ctx.leads(*slot)));
         let busy = busy.map(|(slot, state)| {
             format!(
-                "{slot}: {} gathered, {} proposed, {} to apply, {} held{}",
+                "{slot}: {} queued, {} proposed, {} to apply, {} held{}",
                 state.accumulator.commands.len(),
                 state.proposals.len(),
                 state.committed.len() + usize::from(state.applying.is_some()),
                 state.held.len() + state.held_for_sessions.len(),
-                if ctx.leads(slot) { ", leads" } else { "" },
+                if ctx.leads(slot) { ", leader" } else { "" },
             )
         });
         busy.collect::<Vec<String>>().join("; ")

@@ -66,7 +66,7 @@ impl Slots {
             let changes = match decode_changes(row) {
                 Ok(changes) => changes,
                 Err(error) => {
-                    ctx.warn(format!("{source}: outbox row {index} does not decode: {error}"));
+                    ctx.warn(format!("failed to decode outbox row raft_group={} index={index} error=\"{error}\"", source.0));
                     Vec::new()
                 }
             };

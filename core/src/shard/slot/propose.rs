@@ -179,7 +179,7 @@ impl Slots {
                 ctx.out.effects.push(Effect::Propose { slot, proposal: number, entry });
             }
             Err(error) => {
-                ctx.warn(format!("{slot}: an entry cannot be encoded: {error}"));
+                ctx.warn(format!("failed to encode entry raft_group={} error=\"{error}\"", slot.0));
                 for waiter in batch.waiters {
                     complete(ctx, slot, waiter, Outcome::Failed(Failure::Storage));
                 }

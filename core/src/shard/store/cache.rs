@@ -234,7 +234,7 @@ mod tests {
         }
         assert!(cache.get(&0).is_some());
         let young = (90..100).filter(|n| cache.get(n).is_some()).count();
-        assert!(young >= 8, "{young} of the ten youngest stay");
+        assert!(young >= 8, "only {young} of the ten newest values remain");
     }
 
     #[test]

@@ -339,17 +339,17 @@ impl Store {
             }
             (purpose, rows) => {
                 let what = match &purpose {
-                    Purpose::Channel(id) => format!("channel {}", id.id),
-                    Purpose::User(uid) => format!("user {uid}"),
-                    Purpose::Users(slot, _) => format!("users of {slot}"),
-                    Purpose::Stream(key) => format!("a stream of {}", key.channel.id),
+                    Purpose::Channel(id) => format!("channel={:?}", id.id),
+                    Purpose::User(uid) => format!("uid={uid:?}"),
+                    Purpose::Users(slot, _) => format!("raft_group={}", slot.0),
+                    Purpose::Stream(key) => format!("stream_channel={:?}", key.channel.id),
                     Purpose::Api(_)
                     | Purpose::Messages(_)
                     | Purpose::Summaries(_)
                     | Purpose::Notices(..)
                     | Purpose::OldNotices(..) => return Some(Loaded::Rows(purpose, rows)),
                 };
-                ctx.warn(format!("{what} cannot be read: {}", failure_of(&rows)));
+                ctx.warn(format!("storage read failed; retrying {what} error={:?}", failure_of(&rows)));
                 // Back off, so that a failing store is not retried in a tight loop.
                 let due_ms = ctx.now.mono_ms + RETRY_READ_MS;
                 if let Purpose::Users(_, uids) = purpose {
@@ -463,6 +463,6 @@ fn failure_of(rows: &Rows) -> &str {
         | Rows::Stream(_)
         | Rows::Scanned(_)
         | Rows::Streams(_)
-        | Rows::Notices(_) => "the store answered another question",
+        | Rows::Notices(_) => "unexpected row type in read result",
     }
 }

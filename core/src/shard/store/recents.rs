@@ -251,7 +251,7 @@ mod tests {
     fn what_was_read_is_known_and_goes_on() {
         let mut recents = read_by_bob();
         assert_eq!(known(&mut recents, "bob", &query(0, 2, 0)), Some((8, vec![9, 8])));
-        assert_eq!(known(&mut recents, "bob", &query(0, 3, 0)), None, "the third is not here");
+        assert_eq!(known(&mut recents, "bob", &query(0, 3, 0)), None, "the third message is not cached");
         assert_eq!(known(&mut recents, "bob", &query(9, 3, 0)), Some((8, vec![])));
         recents.push(&message(10, "bob"));
         assert_eq!(known(&mut recents, "bob", &query(0, 1, 0)), Some((10, vec![10])));

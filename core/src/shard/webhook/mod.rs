@@ -221,7 +221,7 @@ impl Webhook {
         feed.is_reading = false;
         let Rows::Notices(stored) = rows else {
             // Housekeeping retries the read.
-            return ctx.warn(format!("{slot}: webhook events cannot be read"));
+            return ctx.warn(format!("failed to read webhook events raft_group={}", slot.0));
         };
         let mut is_any_next = false;
         for stored in stored {
@@ -272,7 +272,7 @@ impl Webhook {
         if left == 0 {
             let done = feed.close(size);
             sources.slots.note_notices_done(slot, done);
-            return ctx.warn(format!("{slot}: event {number} tells of nothing that is there"));
+            return ctx.warn(format!("skipping webhook event with missing data raft_group={} event={number}", slot.0));
         }
         match (notice, message) {
             (Some(Notice::Status { item }), _) => {
@@ -370,10 +370,7 @@ impl Webhook {
             if waiting > 0 && !feed.has_room() && stood_at == Some(feed.next) {
                 let open_count = feed.open_count;
                 ctx.hint("webhooks are stuck", || {
-                    format!(
-                        "{slot}: {waiting} webhook events wait on disk, msg.offline too, behind {open_count} that the \
-                         receiver does not take: see what it answers"
-                    )
+                    format!("webhook queue stalled, including msg.offline; check receiver responses raft_group={} queued={waiting} in_flight={open_count}", slot.0)
                 });
             }
             let count_max = DROP_COUNT_MAX;
@@ -395,7 +392,7 @@ impl Webhook {
         };
         feed.is_dropping = false;
         let Rows::Notices(stored) = rows else {
-            return ctx.warn(format!("{slot}: webhook events cannot be read"));
+            return ctx.warn(format!("failed to read webhook events raft_group={}", slot.0));
         };
         let (tells, size_max) = (tells_anything(ctx), ctx.settings.notices_size_max);
         let oldest_ms = ctx.now.unix_ms.saturating_sub(ctx.settings.notice_ms_max);
@@ -422,13 +419,13 @@ impl Webhook {
         }
         ctx.vars.notices_dropped += u64::try_from(lost).unwrap_or(u64::MAX);
         let why = if !tells {
-            "no receiver of webhooks is configured any more"
+            "no webhook receiver is configured"
         } else if is_over {
-            "too many wait for the receiver of webhooks"
+            "queue size limit exceeded"
         } else {
-            "the receiver of webhooks has not taken them in time"
+            "not acknowledged before expiry"
         };
-        ctx.warn(format!("{slot}: {lost} webhook events are given up: {why}"));
+        ctx.warn(format!("dropped webhook events raft_group={} count={lost} reason={why:?}", slot.0));
         let command = Command::NoticesDone { up_to, total };
         // If the command is rejected, the next check retries.
         slots.offer(ctx, slot, [(command, Waiter::Nobody)]);

@@ -557,7 +557,7 @@ fn transpose(rows: [__m256i; WIDTH]) -> [__m256i; WIDTH] {
     columns
 }
 
-#[expect(unsafe_code, reason = "vectors come from memory by address only")]
+#[expect(unsafe_code, reason = "vector loads and stores take raw pointers")]
 mod memory {
     use super::{
         __m128i, __m256i, _mm_loadu_si128, _mm_storeu_si128, _mm256_loadu_si256,

@@ -59,7 +59,7 @@ pub enum WireError {
     #[error("JSON-RPC object is above the limit of {OBJECT_SIZE_MAX} bytes")]
     ObjectOversized,
     /// A server's JSON-RPC object does not parse (clients only).
-    #[error("JSON-RPC reply does not parse")]
+    #[error("malformed JSON-RPC reply")]
     Reply,
 }
 

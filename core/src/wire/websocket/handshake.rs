@@ -22,16 +22,16 @@ pub enum UpgradeError {
     #[error("request head is too long")]
     Oversized,
     /// Not `GET`, or older than HTTP/1.1.
-    #[error("not a GET of HTTP/1.1")]
+    #[error("expected an HTTP/1.1 GET request")]
     Method,
     /// `Host`, `Upgrade`, `Connection` or the key is missing or wrong.
-    #[error("header {0} is missing or wrong")]
+    #[error("missing or invalid {0} header")]
     Header(&'static str),
     /// Not version 13.
     #[error("unsupported WebSocket version")]
     Version,
     /// The server did not accept (seen by clients only).
-    #[error("upgrade was refused with status {0}")]
+    #[error("upgrade rejected with status {0}")]
     Refused(u16),
 }
 
@@ -44,7 +44,7 @@ impl UpgradeError {
             Self::Syntax | Self::Method | Self::Header(_) | Self::Refused(_) => "400 Bad Request",
         };
         format!(
-            "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: 0\r\nX-Cause: no WebSocket: {self}\r\n\r\n"
+            "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: 0\r\nX-Cause: WebSocket upgrade failed: {self}\r\n\r\n"
         )
     }
 }

@@ -12,7 +12,7 @@ use super::{CloseCode, MESSAGE_SIZE_MAX, Role, apply_mask};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WebSocketError {
     /// A client frame without a mask, or a server frame with one.
-    #[error("frame is masked where it must not be, or the reverse")]
+    #[error("invalid frame masking")]
     Mask,
     /// Reserved bits or a reserved opcode.
     #[error("frame uses reserved bits or opcodes")]

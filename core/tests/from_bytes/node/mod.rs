@@ -210,7 +210,7 @@ impl Node {
                 return;
             }
         }
-        panic!("the shards never come to rest");
+        panic!("the shards never became idle");
     }
 
     fn perform(&mut self, shard: usize, outbox: Outbox) {
@@ -218,7 +218,7 @@ impl Node {
         for effect in effects {
             match effect {
                 Effect::Write { conn, range } => {
-                    let line = self.lines.get(&conn).expect("a write to nobody");
+                    let line = self.lines.get(&conn).expect("write to an unknown connection");
                     assert_ne!(*line, Line::Gone, "a write to a closed connection");
                     assert_eq!(usize::from(conn.shard().0), shard, "another shard's connection");
                     let bytes = bytes.get(range).expect("within the bytes");
@@ -228,11 +228,11 @@ impl Node {
                     }
                 }
                 Effect::Close { conn } => {
-                    let line = self.lines.insert(conn, Line::Gone).expect("closed nobody");
+                    let line = self.lines.insert(conn, Line::Gone).expect("close of an unknown connection");
                     assert_ne!(line, Line::Gone, "closed twice");
                 }
                 Effect::Send { to, envelope } => {
-                    assert_ne!(usize::from(to.0), shard, "an envelope for oneself");
+                    assert_ne!(usize::from(to.0), shard, "a shard sent an envelope to itself");
                     self.event(to.0.into(), Event::Envelope(envelope));
                 }
                 Effect::Propose { slot, proposal, entry } => {
@@ -256,7 +256,7 @@ impl Node {
                     self.event(shard, Event::Dispatched { slot, incarnation, number });
                 }
                 Effect::FetchSystems => panic!("there is no datasource"),
-                Effect::CheckToken(check) => panic!("nobody takes JWTs: {check:?}"),
+                Effect::CheckToken(check) => panic!("JWTs are disabled: {check:?}"),
                 Effect::Judge(candidate) => {
                     // Some requests get no verdict, and the others get it twice.
                     let number = candidate.number;
@@ -275,7 +275,7 @@ impl Node {
                     self.held_reads.push_back((shard, id, rows));
                 }
                 Effect::Reply { token, reply } => {
-                    assert!(self.open_tokens.remove(&token), "answered twice");
+                    assert!(self.open_tokens.remove(&token), "duplicate reply");
                     if let Reply::Vars(vars) = reply {
                         self.last_vars = *vars;
                     }
@@ -438,14 +438,14 @@ impl Node {
         for _ in 0..20 {
             self.advance(self.settings.request_ms / 5);
         }
-        assert!(self.open_tokens.is_empty(), "a caller without an answer");
-        assert!(self.shards.iter().all(Shard::is_idle), "somebody waits for ever");
+        assert!(self.open_tokens.is_empty(), "a request got no reply");
+        assert!(self.shards.iter().all(Shard::is_idle), "a shard still has pending work");
         for (conn, numbers) in &self.sends {
             if self.lines.get(conn) == Some(&Line::Open) {
                 let output = String::from_utf8_lossy(&self.outputs[conn]);
                 for number in numbers {
                     let count = output.matches(&format!("\"id\":\"s{number}\"")).count();
-                    assert_eq!(count, 1, "answers to a send: {output}");
+                    assert_eq!(count, 1, "responses to a send: {output}");
                 }
             }
         }

@@ -24,7 +24,7 @@ pub(super) fn is_possible() -> bool {
 pub(super) fn count(test: &str, part_count: usize) -> Vec<u64> {
     let is_there = || Command::new("valgrind").arg("--version").output().is_ok();
     let is_installed = is_there() || apt_install(&["valgrind"]) && is_there();
-    assert!(is_installed, "valgrind: install it (apt-get install valgrind)");
+    assert!(is_installed, "valgrind is required (apt-get install valgrind)");
 
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("callgrind");
     let _ = fs::remove_dir_all(&folder);

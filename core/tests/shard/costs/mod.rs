@@ -20,18 +20,18 @@ fn everyday_trace() {
 fn the_trace_costs_what_it_did() {
     if !callgrind::is_possible() {
         return println!(
-            "left out: the counts are of debug builds, on processors with AVX2 and AES"
+            "skipped: the baseline requires a debug build and a CPU with AVX2 and AES"
         );
     }
     let known = fs::read_to_string(COUNTS).unwrap();
-    let counts = callgrind::count("costs::everyday_trace", trace::PARTS.len());
+    let counts = callgrind::count("costs::typical_workload", trace::PARTS.len());
     let (mut all, mut changed) = (String::new(), String::new());
     for (part, now) in trace::PARTS.iter().zip(counts) {
         writeln!(all, "{part}: {now}").unwrap();
         let before = known.lines().find_map(|line| line.strip_prefix(part)?.strip_prefix(": "));
         let before: u64 = before.map_or(0, |count| count.parse().unwrap());
         if now.abs_diff(before) * 100 > before * CHANGE_MAX {
-            let word = if now > before { "dearer" } else { "cheaper" };
+            let word = if now > before { "regressed" } else { "improved" };
             writeln!(changed, "{part}: {word}, {now} instructions instead of {before}").unwrap();
         }
     }
@@ -40,12 +40,12 @@ fn the_trace_costs_what_it_did() {
     }
     assert!(
         changed.is_empty(),
-        "more than {CHANGE_MAX} % of change:\n{changed}If it is meant, commit what this writes:\n\
+        "instruction counts changed by over {CHANGE_MAX}%:\n{changed}If intended, update the baseline:\n\
          JINDOU_COUNTS=write cargo test -p jindou-core --test shard costs"
     );
 }
 
-#[expect(clippy::disallowed_methods, reason = "the counts are kept in the repository")]
+#[expect(clippy::disallowed_methods, reason = "the baseline is stored in the repository")]
 fn keep(counts: &str) {
     fs::write(COUNTS, counts).unwrap();
 }

@@ -119,7 +119,7 @@ fn a_snapshot_stands_for_all_before_it() {
     let all = [delta("a", 1), delta("b", 1), snapshot(1), delta("c", 1)];
     assert!(reads(&all, true, "ab c"));
     assert!(!reads(&all, true, "a b c") && !reads(&all, true, "ab") && !reads(&all, true, "c"));
-    assert!(reads(&[delta("a", 1), snapshot(2), delta("c", 1)], true, "ab"), "it came late again");
+    assert!(reads(&[delta("a", 1), snapshot(2), delta("c", 1)], true, "ab"), "a delayed duplicate snapshot is valid");
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn a_message_that_a_lost_phone_did_not_acknowledge_and_nobody_is_told_of_is_foun
     };
     assert!(lost(40 * S, &[104, 103], None).is_empty());
     assert_eq!(lost(40 * S, &[103], None), ["webhook"]);
-    assert!(lost(25 * S, &[], None).is_empty(), "a node had been away just before");
-    assert!(lost(40 * S, &[], Some(40 * S + 1)).is_empty(), "he was there again at once");
+    assert!(lost(25 * S, &[], None).is_empty(), "a recent fault is exempt");
+    assert!(lost(40 * S, &[], Some(40 * S + 1)).is_empty(), "an immediate reconnect is exempt");
     assert_eq!(lost(40 * S, &[], Some(43 * S)), ["webhook"]);
 }

@@ -111,15 +111,15 @@ pub(crate) fn read(database: &Path, number: u16, row: WalRow) -> Result<Left, Op
     let next = (row.taken + 1..).find(|at| !appends.contains_key(at)).unwrap_or(u64::MAX);
     let behind = appends.split_off(&next);
     let damage = if whole.is_none() && has_bad_blocks {
-        Some("it is unreadable".to_owned())
+        Some("file is unreadable".to_owned())
     } else if whole.is_none() {
-        Some("it is missing, or another one".to_owned())
+        Some("file is missing or belongs to another run".to_owned())
     } else if bytes.len() as u64 != FILE_SIZE {
-        Some(format!("it is truncated to {} of {FILE_SIZE} bytes", bytes.len()))
+        Some(format!("file is truncated to {} of {FILE_SIZE} bytes", bytes.len()))
     } else if let Some((found, _)) = behind.first_key_value() {
         Some(format!("append {next} is missing before {found}"))
     } else if begun > last + 1 || (begun > last && has_bad_blocks) {
-        Some(format!("records {} to {begun} are not whole", last + 1))
+        Some(format!("records {} to {begun} are invalid", last + 1))
     } else {
         zeroed.map(|at| {
             format!("the block at byte {at}, after the last intact record, is zeroed or unreadable")

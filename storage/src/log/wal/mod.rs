@@ -242,7 +242,7 @@ impl Wal {
         match result {
             Ok(size) if size == range.len() => {}
             Ok(size) => {
-                let reason = format!("{size} of {} bytes were written", range.len());
+                let reason = format!("short WAL write: {size} of {} bytes", range.len());
                 return Err(self.alarm.raise(&reason));
             }
             Err(e) => return Err(self.alarm.raise(&e.to_string())),

@@ -89,7 +89,7 @@ mod tests {
                     prop_assert!(taken < upto && upto <= last);
                 }
                 for owner in &mut file[begin..end] {
-                    prop_assert!(*owner <= taken, "{last} over {owner}, taken {taken}");
+                    prop_assert!(*owner <= taken, "{last} overwrote {owner}");
                     *owner = last;
                 }
             }

@@ -18,7 +18,7 @@ pub(in crate::log) fn recover(store: &mut LogStore, path: &Path) -> Result<(), O
     for (number, row) in store.wals().map_err(|e| OpenError::found(path, e))? {
         let Left { appends, records } = file::read(path, number, row)?;
         if !appends.is_empty() {
-            tracing::info!("{} appends of write-ahead log {number} go into the log", appends.len());
+            tracing::info!(wal = number, appends = appends.len(), "replaying write-ahead log");
         }
         let mut batch = store.batch().map_err(failed)?;
         for (taken, Append { group, entries }) in appends {
@@ -56,7 +56,7 @@ pub(in crate::log) fn begin(
         let records = rows.get(&number).map_or(0, |row| row.records) + 1;
         let head = Head { salt: file::salt(), number: records, first: 1 };
         let Some(file) = file::begin(path, number, head)? else {
-            tracing::info!("{} is on a file system without direct writes", path.display());
+            tracing::info!(path = %path.display(), "file system does not support direct I/O; write-ahead logs disabled");
             break;
         };
         rows.remove(&number);

@@ -138,7 +138,7 @@ fn rows_go_to_the_disk_ahead_of_their_sync_unless_the_lane_is_behind() {
         desk.writer.commit_at = Some(Instant::now());
         assert!(desk.writer.turn());
         assert_eq!(desk.writer.store.dirty_size() >= 1 << 20, stays_dirty);
-        assert!(!desk.writer.unsynced.is_empty(), "the log keeps them");
+        assert!(!desk.writer.unsynced.is_empty(), "the log must retain the entries");
     }
 }
 

@@ -135,7 +135,7 @@ fn a_damaged_snapshot_leaves_the_old_rows() {
             assert_eq!(hash(state, client, SLOT), before);
         }
         state.install_chunk(SLOT, good[0].clone(), client.done());
-        assert!(client.last().is_err(), "without a beginning");
+        assert!(client.last().is_err(), "chunk accepted without install_begin");
         assert!(install(state, client, SLOT, &good).is_ok());
         assert_eq!(hash(state, client, SLOT), before);
     });

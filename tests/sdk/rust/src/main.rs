@@ -31,7 +31,7 @@ impl World {
     async fn ask(&mut self, what: &str) -> Result<()> {
         println!("ask: {what}");
         let answer = self.stdin.next_line().await?;
-        (answer.as_deref() == Some("done")).then_some(()).ok_or_else(|| "no answer".into())
+        (answer.as_deref() == Some("done")).then_some(()).ok_or_else(|| "no response from the test runner".into())
     }
 
     async fn post(&self, path: &str, body: Value) -> Result<Value> {
@@ -142,7 +142,7 @@ impl User {
                 }
             }
         });
-        Ok(found.await.map_err(|_| format!("{what} did not come"))??)
+        Ok(found.await.map_err(|_| format!("timed out waiting for {what}"))??)
     }
 
     async fn send(&self, channel: &str, kind: ChannelType, text: &str) -> Result<Sent> {

@@ -216,7 +216,7 @@ impl Slots {
                 }
                 Err(error) => {
                     // Every replica sees the same bytes and skips the same entry.
-                    ctx.warn(format!("{slot}: entry {} is skipped: {error}", log_id.index));
+                    ctx.warn(format!("skipping undecodable entry raft_group={} index={} error=\"{error}\"", slot.0, log_id.index));
                     self.persist(ctx, slot, log_id, Vec::new());
                     return true;
                 }

@@ -112,7 +112,7 @@ fn a_stream_goes_from_deltas_to_history() {
     assert_eq!(main.snapshot(), Some(Snapshot::Text("Hello")));
     assert_eq!((main.lane.end_reason, main.lane.occurred_ms), (3, NOW));
     assert_eq!((view.head.seq, view.head.version), (1, 3));
-    assert!(stream.take_rows().is_empty(), "what has not changed is not written");
+    assert!(stream.take_rows().is_empty(), "unchanged rows are not written");
 }
 
 #[test]
@@ -182,11 +182,11 @@ fn a_client_number_has_one_owner() {
     claim.claim(&h, &"bob".into(), false, NOW + 1);
     assert_eq!((&claim.head.owner, &*claim.head.from), (&g, "ann"));
     claim.claim(&g, &"eve".into(), false, NOW + 2);
-    assert_eq!(&*claim.head.from, "ann", "the first one's");
+    assert_eq!(&*claim.head.from, "ann", "the first sender is retained");
     claim.claim(&h, &"bob".into(), true, NOW + 3);
-    assert_eq!((&claim.head.owner, &*claim.head.from), (&h, "bob"), "a message was sent");
+    assert_eq!((&claim.head.owner, &*claim.head.from), (&h, "bob"), "a new message replaces the claim");
     claim.claim(&g, &"ann".into(), false, NOW + 4 + CLAIM_MS);
-    assert_eq!(&claim.head.owner, &g, "an old one");
+    assert_eq!(&claim.head.owner, &g, "the claim has expired");
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn a_request_that_the_cluster_repeats_appends_once() {
     assert_eq!(push(append("1", "a"), 8), Ok(Push::Next(2)), "another request");
     assert_eq!(push(append("1", "a"), 7), Ok(Push::None));
     assert_eq!(push(close("1", None), 9), Ok(Push::Next(3)));
-    assert_eq!(push(append("1", "a"), 8), Ok(Push::None), "it was there before the end");
+    assert_eq!(push(append("1", "a"), 8), Ok(Push::None), "it was applied before the stream closed");
 }
 
 #[test]
@@ -283,7 +283,7 @@ fn a_snapshot_replaces_the_text_so_far_and_deltas_go_on_after_it() {
     let view = rows.view();
     let main = view.lanes.first().unwrap();
     assert_eq!(main.snapshot(), Some(Snapshot::Text("corrected and more")));
-    assert!(view.head.size < 200, "what was replaced does not count: {}", view.head.size);
+    assert!(view.head.size < 200, "replaced text must not count: {}", view.head.size);
 }
 
 #[test]

@@ -405,7 +405,7 @@ mod tests {
                     let got = &self.got[&(device_id.clone(), channel)];
                     let lost = (1..=self.last[channel])
                         .find(|seq| position.has(*seq) && !got.contains(seq));
-                    assert_eq!(lost, None, "{device_id} never got it from {id:?}");
+                    assert_eq!(lost, None, "{device_id} missed a command message from {id:?}");
                 }
             }
             let mut rows = UserRows::default();

@@ -141,8 +141,8 @@ mod tests {
         let mut user = counted();
         assert_eq!(total(&mut user, None), Some(3));
         assert_eq!(total(&mut user, Some(("a", 4))), Some(4));
-        assert_eq!(total(&mut user, Some(("a", 4))), Some(4), "told twice");
-        assert_eq!(total(&mut user, Some(("new", 1))), Some(5), "its row is on its way");
+        assert_eq!(total(&mut user, Some(("a", 4))), Some(4), "duplicate event");
+        assert_eq!(total(&mut user, Some(("new", 1))), Some(5), "the conversation does not exist yet");
         change(&mut user, "new", ConversationAction::OpenIfAbsent { read_to: 0 });
         assert_eq!(total(&mut user, None), Some(5));
         let steps = [
@@ -155,7 +155,7 @@ mod tests {
             change(&mut user, id, action);
             assert_eq!(total(&mut user, None), Some(left), "{id}: {action:?}");
         }
-        assert_eq!(total(&mut user, Some(("b", 6))), Some(2), "who is back has no row yet");
+        assert_eq!(total(&mut user, Some(("b", 6))), Some(2), "a rejoined user has no conversation yet");
         change(&mut user, "b", Join { read_to: 5 });
         assert_eq!(total(&mut user, None), Some(2));
     }
@@ -176,7 +176,7 @@ mod tests {
         change(&mut user, "b", Hide);
         assert_eq!(total(&mut user, None), Some(2));
         change(&mut user, "b", Show);
-        assert_eq!(total(&mut user, None), None, "messages came that did not ring");
+        assert_eq!(total(&mut user, None), None, "hidden messages raised no offline events");
 
         let mut user = counted();
         change(&mut user, "b", Hide);
@@ -184,7 +184,7 @@ mod tests {
         user.keep_unread((0, TERM), vec![end("a", 3, 1)]);
         assert_eq!(total(&mut user, None), Some(2));
         change(&mut user, "b", Show);
-        assert_eq!(total(&mut user, None), None, "it was left out");
+        assert_eq!(total(&mut user, None), None, "the hidden conversation was not counted");
     }
 
     #[test]
